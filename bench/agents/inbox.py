@@ -12,7 +12,7 @@ from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id
 from orbit.runtime import lease_clock
 from receiver.core.inbox.queue import InboxQueue
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -39,7 +39,7 @@ async def queued(
     """Yield a queue as `receiver consume` has it, and a function that stores an event with the time of one lease."""
     async with (
         LanePool(dsn, LANES, name="bench") as pool,
-        InboxQueue(Store(pool, consumer_name=NAME, queue_id=QUEUE, on_result=on_result), LANES) as queue,
+        InboxQueue(UncheckedStore(pool, consumer_name=NAME, queue_id=QUEUE, on_result=on_result), LANES) as queue,
     ):
         yield queue, lambda event: queue.apply(event, deadline=lease_clock.now() + 30)
 

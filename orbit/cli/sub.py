@@ -125,7 +125,7 @@ def pause(subscription_id: str, *, as_json: bool) -> None:
     """Send no more deliveries to any consumer.
 
     New events are kept and delivered after `orbit sub resume`, and until then retention cannot remove their tasks. To
-    end a subscription for good, use `orbit sub close`. Needs the permission events:manage.
+    end a subscription, use `orbit sub close`. Needs the permission events:manage.
     """
     print_answer(Printer(as_json, _FIRST), lambda client: client.pause_subscription(subscription_id))
 
@@ -146,11 +146,12 @@ def resume(subscription_id: str, *, as_json: bool) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask. A script needs this.")
 @json_option
 def close(subscription_id: str, *, yes: bool, as_json: bool) -> None:
-    """End a subscription for good.
+    """End a subscription.
 
     This gives up the results that it has not acknowledged, so it first says how many those are, and asks. Afterwards,
     the subscription gets no deliveries, keeps no task from being removed, and does not count against the namespace's
-    limit. Its consumers end with an error. Needs the permission events:manage.
+    limit. Its consumers end with an error. Only `receiver init --subscribe` reopens it. Needs the permission
+    events:manage.
     """
     counted: list[Closing] = []
 
@@ -177,7 +178,7 @@ def _confirm(closing: Closing) -> None:
     noun = "result" if RESULT_EVENT_TYPES.issuperset(subscription.event_types) else "event"
     number = f"more than {closing.given_up:,}" if closing.capped else f"{closing.given_up:,}"
     amount = f"1 {noun}" if number == "1" else f"{number} {noun}s"
-    say(f"closing the subscription{owner} gives up {amount} that it has not acknowledged, and cannot be undone")
+    say(f"closing the subscription{owner} gives up {amount} that it has not acknowledged, and all later ones")
     if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr)):
         fail("nothing was closed, because there is no terminal to ask at; to close it, add --yes", USAGE)
     say("close it? [y/N]")

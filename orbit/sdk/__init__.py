@@ -49,7 +49,15 @@ if TYPE_CHECKING:
     from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
     from orbit.protocol.http.permissions import Permissions
     from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
-    from orbit.protocol.http.replay import EventTexts, RemovedEvents, Replayed, ReplayEntry, ReplayPage, ReplaySource
+    from orbit.protocol.http.replay import (
+        EventTexts,
+        RecordedEvents,
+        RemovedEvents,
+        Replayed,
+        ReplayEntry,
+        ReplayPage,
+        ReplaySource,
+    )
     from orbit.protocol.http.schedules import (
         CatchUp,
         DeclareSchedule,
@@ -177,7 +185,9 @@ else:
             "orbit.protocol.http.history": "AttemptPage AttemptRecord AuditEntry AuditPage EventPage EvidenceRecord",
             "orbit.protocol.http.permissions": "Permissions",
             "orbit.protocol.http.removal": "RemovalStatus RemoveTasks TasksRemoved",
-            "orbit.protocol.http.replay": "EventTexts RemovedEvents Replayed ReplayEntry ReplayPage ReplaySource",
+            "orbit.protocol.http.replay": (
+                "EventTexts RecordedEvents RemovedEvents Replayed ReplayEntry ReplayPage ReplaySource"
+            ),
             "orbit.protocol.http.schedules": (
                 "CatchUp DeclareSchedule Overlap Schedule ScheduleDeleted SchedulePage ScheduleSummary Skipped"
                 " TaskTemplate"
@@ -295,6 +305,7 @@ __all__ = [
     "QueueLimits",
     "QueuePage",
     "Receipt",
+    "RecordedEvents",
     "RecoverySafety",
     "Refused",
     "RemovalStatus",

@@ -22,7 +22,17 @@ from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailure
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.permissions import Permissions
 from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
-from orbit.protocol.http.replay import EventTexts, ReadEvents, RemovedEvents, Replayed, ReplayPage, ReplaySource
+from orbit.protocol.http.replay import (
+    EndGap,
+    EventTexts,
+    ReadEvents,
+    RecordedEvents,
+    RecordEvents,
+    RemovedEvents,
+    Replayed,
+    ReplayPage,
+    ReplaySource,
+)
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     DeliveryPage,
@@ -380,11 +390,11 @@ class OrbitClient(ScheduleMethods):
         return await self._http.call("POST", f"{_subscription(subscription_id)}/resume", Subscription)
 
     async def close_subscription(self, subscription_id: str, *, dry_run: bool = False) -> Closing:
-        """End a subscription for good, and give up the deliveries that it has not acknowledged. Safe to repeat.
+        """End a subscription, and give up the deliveries that it has not acknowledged. Safe to repeat.
 
         It then gets no deliveries, keeps no task from being removed, and does not count against the namespace's limit.
         Its consumers end with SubscriptionClosed, and its operation key can create a new subscription. With `dry_run`,
-        this only counts what would be given up.
+        this only counts what would be given up. Only its receiver can reopen it; see `CreateSubscription`.
         """
         path = f"{_subscription(subscription_id)}/close"
         return await self._http.call("POST", path, Closing, body=CloseSubscription(dry_run=dry_run))
@@ -406,14 +416,17 @@ class OrbitClient(ScheduleMethods):
         after: str | None = None,
         limit: int | None = None,
         ids: Iterable[str] | None = None,
+        event_ids: Iterable[str] | None = None,
     ) -> DeliveryPage:
         """Return one page of a subscription's deliveries, oldest first, without events and secrets. Safe to repeat.
 
         With `state`, only those in this state. With 1 to 100 `ids`, only those deliveries; a node older than 0.4.0
-        refuses that as INVALID_ARGUMENT. `after` is the `next` of the previous page.
+        refuses that as INVALID_ARGUMENT. Instead, 1 to 100 `event_ids` select by event, which needs a node of 0.13.0.
+        `after` is the `next` of the previous page.
         """
         among = None if ids is None else ",".join(checked_id(delivery_id, "ids") for delivery_id in ids)
-        query = query_of(state=state, after=after, limit=limit, ids=among)
+        events = None if event_ids is None else ",".join(checked_id(event_id, "event_ids") for event_id in event_ids)
+        query = query_of(state=state, after=after, limit=limit, ids=among, event_ids=events)
         return await self._http.call("GET", f"{_subscription(subscription_id)}/deliveries", DeliveryPage, query=query)
 
     async def list_replay(
@@ -439,6 +452,25 @@ class OrbitClient(ScheduleMethods):
         """Record events from before the subscription as acknowledged. Safe to repeat."""
         path = f"{_subscription(subscription_id)}/events/replayed"
         return await self._http.call("POST", path, Replayed, body=ReadEvents(event_ids=list(event_ids)))
+
+    async def record_events(
+        self, subscription_id: str, event_ids: Iterable[str], state: DeliveryState, *, cause: str | None = None
+    ) -> RecordedEvents:
+        """Say what has become of events, without a lease. Those that have no delivery get one. Safe to repeat.
+
+        - PENDING: they are about to be replayed. A new or missed delivery is sent if it is open after ten leases.
+        - ACKED: they are stored, even if their deliveries were discarded. `cause` replaces the deliveries' own.
+        - DISCARDED: they are given up, even if their deliveries were acknowledged. This needs events:manage.
+        """
+        body = RecordEvents(event_ids=list(event_ids), state=state, cause=UNSET if cause is None else cause)
+        return await self._http.call(
+            "POST", f"{_subscription(subscription_id)}/events/record", RecordedEvents, body=body
+        )
+
+    async def end_gap(self, subscription_id: str, number: int) -> Subscription:
+        """End the gap that `list_replay` has returned, whether its events were fetched or not. Safe to repeat."""
+        path = f"{_subscription(subscription_id)}/gap/end"
+        return await self._http.call("POST", path, Subscription, body=EndGap(number=number))
 
     async def list_removed(self, subscription_id: str) -> RemovedEvents:
         """Return the last acknowledged events that retention has removed. Safe to repeat."""

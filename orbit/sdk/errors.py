@@ -6,7 +6,7 @@
     ├── Refused                Orbit refused; has the public error code
     │   ├── HTTPError          ... to an HTTP request, or to the upgrade of a WebSocket
     │   └── SessionRefused     ... on an open WebSocket
-    │       ├── SubscriptionClosed  ... of a consumer, because its subscription has ended for good
+    │       ├── SubscriptionClosed  ... of a consumer, because its subscription was closed
     │       └── WorkerError         ... of a worker: its hello, one operation, or the whole session
     ├── TransportError         no answer to an HTTP request, or no connection
     │   └── InvalidResponse    an answer that is not from Orbit, or cannot be read
@@ -141,7 +141,7 @@ class SessionRefused(Refused):
 
 
 class SubscriptionClosed(SessionRefused):
-    """A consumer's subscription was closed. It cannot be resumed, so further events need a new one."""
+    """A consumer's subscription was closed. It cannot be resumed, so subscribe again for further events."""
 
     def __init__(self, subscription_id: str) -> None:
         super().__init__(ErrorCode.STATE_CONFLICT.value)

@@ -225,6 +225,8 @@ class OrbitClient:
     read_events = _blocking(_Client.read_events)
     list_deliveries = _blocking(_Client.list_deliveries)
     note_replayed = _blocking(_Client.note_replayed)
+    record_events = _blocking(_Client.record_events)
+    end_gap = _blocking(_Client.end_gap)
     list_removed = _blocking(_Client.list_removed)
     list_acknowledged = _blocking(_Client.list_acknowledged)
     list_failures = _blocking(_Client.list_failures)

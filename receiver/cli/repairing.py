@@ -39,6 +39,8 @@ def dismiss() -> None:
     results that Orbit no longer has, lost chords, and tasks that had other arguments in a replay, because your rows may
     be doubled, missing or wrong. What happens again is reported again.
 
+    If nothing else is reported, this gives up the results that were missed while the subscription was closed.
+
     This also gives up each chord whose internal task was cancelled before it could send the callback.
 
     Also run it after the last worker with --beat has stopped for good, or `status` reports a missing scheduler.
@@ -127,6 +129,7 @@ def rebuild_view() -> None:
     epilog=examples("receiver replay --missing", "receiver replay --since 7d --dry-run"),
 )
 @click.option("--missing", is_flag=True, help="All results that were acknowledged and are not stored.")
+@click.option("--gap", is_flag=True, help="The results that were missed while the subscription was closed.")
 @click.option("--since", type=Since(), help="Results from this time on (UTC without an offset), or of this age: 12h.")
 @single_option("--task", "task_id", type=TaskIdArgument(), help="The results of this task.")
 @click.option("--all", "everything", is_flag=True, help="All results that Orbit has.")

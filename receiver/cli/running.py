@@ -74,7 +74,8 @@ def init() -> None:
 
     With --subscribe, it also creates the subscription that `receiver consume` needs. This needs ORBIT_URL and
     credentials with the permission events:manage. It is safe to repeat: the tables are not changed, and the same
-    RECEIVER_NAME and queue always get the same subscription.
+    RECEIVER_NAME and queue always get the same subscription. If that was closed, it is reopened, and the command says
+    which results it has missed.
     """
 
 

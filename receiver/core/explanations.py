@@ -45,7 +45,7 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
     if isinstance(error, SubscriptionClosed):
         return (
             f"{error}; if this receiver is still needed, unset any ORBIT_SUBSCRIPTION_ID and run:"
-            " receiver init --subscribe && receiver replay --all"
+            " receiver init --subscribe"
         )
     if isinstance(error, HTTPError) and error.code == ErrorCode.RESOURCE_EXHAUSTED and error.message is not None:
         return f"{error}: {printable(error.message)}"  # only Orbit's message says which limit it is, and what to do

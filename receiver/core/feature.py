@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from receiver.core.observe.survey import Examination, Survey
     from receiver.core.observe.unanswered import Unanswered
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.restore.fence import Fence
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
     from receiver.core.setup.misspelt import IgnoredSetting
@@ -82,7 +83,9 @@ class Feature:
     def queue_observer(self, handler: object, transactions: int) -> Observer | None:
         """Return what the inbox's queue must tell of its entries."""
 
-    def retry_rules(self, client: OrbitClient, quarantine: Quarantine, fields: ExceptionFields) -> RetryRules | None:
+    def retry_rules(
+        self, client: OrbitClient, quarantine: Quarantine, fence: Fence, fields: ExceptionFields
+    ) -> RetryRules | None:
         """Return the rules for one batch of deliveries."""
 
     def add_services(self, services: Services) -> None:
@@ -96,7 +99,9 @@ class Feature:
     def cleaner(self) -> Cleaner | None:
         """Return the feature's part in retention and in `receiver prune`."""
 
-    def discarding(self, quarantine: Quarantine, delivery_ids: Sequence[str]) -> AbstractAsyncContextManager[None]:
+    def discarding(
+        self, quarantine: Quarantine, delivery_ids: Sequence[str], fence: Fence
+    ) -> AbstractAsyncContextManager[None]:
         """Return the context in which these events are marked as discarded."""
         return nullcontext()
 

@@ -14,20 +14,21 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.restore.fence import Fence
 
 
 async def give_up(
-    quarantine: Quarantine, delivery_id: str, event: Event, outcome: Mapping[str, object] | None = None
+    quarantine: Quarantine, fence: Fence, delivery_id: str, event: Event, outcome: Mapping[str, object] | None = None
 ) -> None:
     """Discard an event. In the same transaction, write the task that reports this to Celery, if it needs one.
 
     `outcome` describes the exception of a body that has failed for the last time. It is None for an operator's discard.
-    Raises NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    Raises NotCommitted, also during a restore, and CommitUnconfirmed. Safe to cancel and to repeat.
     """
     notice = failure_notice_row(event, outcome)
 
     async def work(tx: Transaction) -> None:
-        await quarantine.mark_discarded(tx, [delivery_id])
+        await quarantine.mark_discarded(tx, [delivery_id], fence.require)
         if notice is not None:
             await tx.execute(notice_insert_statement(notice), notice)
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from receiver.core.consume.reporting import ExceptionFields
     from receiver.core.inbox.queue import Observer
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.restore.fence import Fence
 
 
 class Hooks(Feature):
@@ -33,18 +34,22 @@ class Hooks(Feature):
         gate_of(app).back_pressure = back_pressure = BackPressure(transactions)
         return back_pressure
 
-    def retry_rules(self, client: OrbitClient, quarantine: Quarantine, fields: ExceptionFields) -> RetryRules:
+    def retry_rules(
+        self, client: OrbitClient, quarantine: Quarantine, fence: Fence, fields: ExceptionFields
+    ) -> RetryRules:
         from receiver.exactly_once.own_retries import OwnRetries
 
-        return OwnRetries(client, quarantine, fields)
+        return OwnRetries(client, quarantine, fence, fields)
 
     @asynccontextmanager
-    async def discarding(self, quarantine: Quarantine, delivery_ids: Sequence[str]) -> AsyncIterator[None]:
+    async def discarding(
+        self, quarantine: Quarantine, delivery_ids: Sequence[str], fence: Fence
+    ) -> AsyncIterator[None]:
         """Discard the bodies first, because each may need a notice to Celery in the transaction that discards it."""
         from orbit.protocol.errors import InvalidJSON, InvalidValue
         from receiver.exactly_once.giving_up import give_up
 
         async for delivery_id, event in quarantine.open_hand_backs(delivery_ids):
             with suppress(InvalidJSON, InvalidValue):  # a malformed message gets no notice
-                await give_up(quarantine, delivery_id, event)
+                await give_up(quarantine, fence, delivery_id, event)
         yield

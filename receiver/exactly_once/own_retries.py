@@ -24,11 +24,14 @@ from receiver.core.inbox.attempts import RETRYING, GivingUp, Retrying
 from receiver.core.inbox.decision import Pause, Release, retry_delay
 from receiver.core.inbox.outcome import Discarded, HandlerFailed, Outcome
 from receiver.core.quarantine.refusal import DISCARDED, GIVEN_UP_SUFFIX, RefusedEvent
+from receiver.core.quarantine.rows import CALL_S
+from receiver.core.setup.admission import Refusal
 from receiver.exactly_once.giving_up import give_up
 
 if TYPE_CHECKING:
     from orbit.sdk import Delivery, OrbitClient
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.restore.fence import Fence
 
 _EXTRA_ATTEMPTS: Final = 10
 _DELAY_UNTIL_DISCARD_S: Final = 60
@@ -45,10 +48,15 @@ class OwnRetries(RetryRules):
     """
 
     def __init__(
-        self, client: OrbitClient, quarantine: Quarantine, exception_fields: Callable[[Exception], dict[str, Any]]
+        self,
+        client: OrbitClient,
+        quarantine: Quarantine,
+        fence: Fence,
+        exception_fields: Callable[[Exception], dict[str, Any]],
     ) -> None:
         self._client = client
         self._quarantine = quarantine
+        self._fence = fence
         self._exception_fields = exception_fields
         self._given_up: list[str] = []
 
@@ -94,10 +102,16 @@ class OwnRetries(RetryRules):
             await self._grant_attempts_if_needed(delivery)
             return NeverAtOnce(decision.delay_s, cause=RETRYING)
         try:
+            # Before the entry is written, because a dump that is being loaded may have one with the same key.
+            await self._quarantine.lane.read(self._fence.check, budget_s=CALL_S)
             refused = RefusedEvent.from_error(delivery.delivery_id, event, Outcome.HANDLER_FAILED, failure)
             await self._quarantine.keep(refused, even_if_full=True)
             # This marks the new entry as discarded, and sends the task that runs Celery's failure hooks.
-            await give_up(self._quarantine, delivery.delivery_id, event, decision.end)
+            await give_up(self._quarantine, self._fence, delivery.delivery_id, event, decision.end)
+        except Refusal as refusal:
+            # The body may only have failed because it met half-restored tables, so this try does not count.
+            _log.warning("failure of a task not recorded", **log_fields, reason=str(refusal))
+            return NeverAtOnce(retry_delay(delivery.attempt), started=False)
         except DatabaseError as problem:
             # Nothing may be discarded without that record, so the delivery comes again like any that has failed.
             _log.warning("failure of a task not recorded", **log_fields, reason=str(problem))

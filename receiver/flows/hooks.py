@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from receiver.core.consume.services import Services
     from receiver.core.observe.survey import Examination
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.restore.fence import Fence
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
 
@@ -45,7 +46,9 @@ class Hooks(Feature):
         return FlowsCleaner()
 
     @asynccontextmanager
-    async def discarding(self, quarantine: Quarantine, delivery_ids: Sequence[str]) -> AsyncIterator[None]:
+    async def discarding(
+        self, quarantine: Quarantine, delivery_ids: Sequence[str], fence: Fence
+    ) -> AsyncIterator[None]:
         from receiver.flows.repairs import notify_of_discards
 
         yield

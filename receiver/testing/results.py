@@ -20,7 +20,8 @@ from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import HandlerFailed, Outcome
-from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.core.inbox.store import STORE_TIMEOUT_S
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.settings import DEFAULT_NAME, check_handler, load_mistakes
 from receiver.core.setup.install import AlreadyInstalled, init
 
@@ -101,7 +102,7 @@ async def apply(
     try:
         async with Lane(database, times, name="receiver-testing") as lane:
             on_result = Handler(handler, mistakes, name)
-            store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=on_result)
+            store = UncheckedStore(lane, consumer_name=name, queue_id=event.queue_id, on_result=on_result)
             return (await store.apply(event, budget_s=timeout_s)).outcome
     except HandlerFailed as failed:
         # A CancelledError or SystemExit would end the test run instead of failing the test.

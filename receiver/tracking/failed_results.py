@@ -93,7 +93,9 @@ def count_by_cause(
 
 def _is_still_failing(delivery: DeliveryRecord | None) -> bool:
     """An entry stays open for a while after Orbit has discarded its delivery, or its task has asked for a retry."""
-    return delivery is None or not (delivery.state is DeliveryState.DISCARDED or has_asked_for_retry(delivery))
+    if delivery is None or delivery.missed:
+        return True
+    return not (delivery.state is DeliveryState.DISCARDED or has_asked_for_retry(delivery))
 
 
 def _is_counted(delivery: DeliveryRecord) -> bool:

@@ -218,7 +218,7 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
         at = _parse_time(facts.unstored.occurred_at)
     cause = shown_cause(refusal.cause if refusal else (delivery and delivery.cause) or None)
     is_given_up = (refusal is not None and refusal.state is QuarantineState.DISCARDED) or (
-        delivery is not None and delivery.state is DeliveryState.DISCARDED
+        delivery is not None and delivery.state is DeliveryState.DISCARDED and not (refusal and delivery.missed)
     )
     if is_given_up:
         return _discarded_result_status(facts, at, cause)

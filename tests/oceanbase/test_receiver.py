@@ -19,7 +19,7 @@ from orbit.mysql.transaction import Transaction
 from orbit.server.run.startup import check_server_of
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records import event_sql, view_sql
 from receiver.core.records.migrate import migrate
 from receiver.core.records.schema import ddl
@@ -110,7 +110,7 @@ async def test_a_timeout_of_the_server_is_an_outage_and_no_failure_of_the_handle
         await tx.fetch("SELECT /*+ QUERY_TIMEOUT(50000) */ COUNT(*) FROM TABLE(GENERATOR(10000000000))")
 
     with pytest.raises(NotCommitted) as caught:
-        await Store(receiver.lane(), **SCOPE, on_result=Handler(handler)).apply(an_event(1), budget_s=60)
+        await UncheckedStore(receiver.lane(), **SCOPE, on_result=Handler(handler)).apply(an_event(1), budget_s=60)
     assert (caught.value.errno, caught.value.kind) == (4012, Kind.RECONNECT)
 
 
@@ -127,7 +127,7 @@ async def test_a_slow_statement_is_the_handlers_failure_also_if_another_server_a
 
     monkeypatch.setattr(Transaction, "identity", identity)
     async with LanePool(receiver.dsns.run, 2, name="test") as lanes:
-        store = Store(lanes, **SCOPE, on_result=Handler(handler))
+        store = UncheckedStore(lanes, **SCOPE, on_result=Handler(handler))
         with pytest.raises(HandlerFailed):
             await store.apply(an_event(1), budget_s=7)
         assert len(set(asked)) == 2
@@ -137,7 +137,7 @@ async def test_a_slow_statement_is_the_handlers_failure_also_if_another_server_a
 
 async def test_the_fence_pauses_for_a_dump_and_goes_on_after_a_start(receiver):
     settings = replace(load_consume_settings(variables_without_orbit(receiver.dsns.run)), handler=print)
-    running, starting = Fence(settings), Fence(settings)
+    running, starting = Fence(settings.scope), Fence(settings.scope)
     async with LanePool(receiver.dsns.run, 2, name="test") as lanes:
         await running.resume(lanes)
         await running.advance(lanes)
@@ -172,7 +172,9 @@ async def test_reprocessing_finds_an_event_that_was_uncommitted_when_it_began(re
 
     await receiver.store().apply(an_event(1))
     late = an_event(2, task_id=an_id(2))
-    storing = asyncio.create_task(Store(receiver.lane(), **SCOPE, on_result=Handler(held)).apply(late, budget_s=60))
+    storing = asyncio.create_task(
+        UncheckedStore(receiver.lane(), **SCOPE, on_result=Handler(held)).apply(late, budget_s=60)
+    )
     await asyncio.wait_for(inserted.wait(), 30)
     with closing(SubjectIndex()) as index:
         run = ReprocessRun(receiver.lane(), index, SCOPE, "test", Handler(nothing))

@@ -1,4 +1,4 @@
-"""The request that closes a subscription for good, and its answer."""
+"""The request that closes a subscription, and its answer."""
 
 from __future__ import annotations
 

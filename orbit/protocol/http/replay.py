@@ -7,19 +7,35 @@ from typing import Annotated, Final
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from orbit.protocol.http.tasks import Id, Page, Time
+from orbit.protocol.http.acknowledged import Number
+from orbit.protocol.http.tasks import DeliveryState, Id, Page, Time
 
 READ_MAX: Final = 1000
 
 
 class ReplaySource(StrEnum):
-    """Which events are listed. No source has those whose delivery was discarded."""
+    """Which events are listed. No source has those whose delivery a person has discarded."""
 
     ACKNOWLEDGED = "acknowledged"
     SUBSCRIBED = "subscribed"
     """All since the subscription was created, acknowledged or not."""
     EARLIER = "earlier"
     """Those of the application's own tasks from before the subscription. This needs tasks:read."""
+    GAP = "gap"
+    """Those that it has missed while it was closed, of any application. There are none once the gap is ended."""
+
+
+class Gap(Struct, frozen=True, kw_only=True):
+    """A subscription was closed, and may have missed events `since` this time. `number` identifies the gap."""
+
+    number: Number
+    since: Time
+
+
+class EndGap(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """POST /v1/subscriptions/{subscription_id}/gap/end. A later gap than that with this number stays."""
+
+    number: Number
 
 
 class ReplayEntry(Struct, frozen=True, gc=False, kw_only=True):
@@ -34,13 +50,14 @@ class ReplayPage(Page, frozen=True, kw_only=True):
     """GET /v1/subscriptions/{subscription_id}/events. A page can be empty although more follow.
 
     `examined` counts the deliveries or tasks behind this page. The first page has their `total`, which stops at a
-    limit. Retention has removed tasks that finished up to `removed_until`.
+    limit. Retention has removed tasks that finished up to `removed_until`. `gap` is there until it is ended.
     """
 
     entries: list[ReplayEntry]
     examined: int
     total: int | UnsetType = UNSET
     removed_until: Time | UnsetType = UNSET
+    gap: Gap | UnsetType = UNSET
 
 
 class ReadEvents(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -68,3 +85,20 @@ class Replayed(Struct, frozen=True, kw_only=True):
     """The answer to POST /v1/subscriptions/{subscription_id}/events/replayed. `added` events had no delivery yet."""
 
     added: int
+
+
+class RecordEvents(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """POST /v1/subscriptions/{subscription_id}/events/record: the state that these events' deliveries shall have.
+
+    With ACKED, `cause` replaces the cause of each delivery.
+    """
+
+    event_ids: Annotated[list[Id], Meta(min_length=1, max_length=READ_MAX)]
+    state: DeliveryState
+    cause: str | UnsetType = UNSET
+
+
+class RecordedEvents(Struct, frozen=True, kw_only=True):
+    """The id of each event's delivery, by the event's id. An event is absent if there is none for this caller."""
+
+    delivery_ids: dict[Id, Id]

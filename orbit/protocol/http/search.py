@@ -53,12 +53,16 @@ class SearchTasks(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
 
 
 class ResultDelivery(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The delivery of a task's last result. After a failure, it is due again at `lease_until`."""
+    """The delivery of a task's last result. After a failure, it is due again at `lease_until`.
+
+    It is `missed` if it was DISCARDED by closing its subscription, and not by a person.
+    """
 
     delivery_id: Id
     state: DeliveryState
     cause: str | UnsetType = UNSET
     lease_until: Time | UnsetType = UNSET
+    missed: bool | UnsetType = UNSET
 
 
 class FoundTask(Struct, frozen=True, kw_only=True, omit_defaults=True):

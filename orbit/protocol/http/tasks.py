@@ -330,13 +330,25 @@ class QueueLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     start_window_ms: Annotated[int, Meta(ge=100, le=DAY_MS)] | UnsetType = UNSET
 
 
+class ReceiverIdentity(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A receiver and its database, as in `Binding`. A database has no id before the receiver's first start."""
+
+    name: Name
+    location: Id
+    database_id: Id | UnsetType = UNSET
+
+
 class CreateSubscription(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/subscriptions. Events from before the creation are not delivered."""
+    """POST /v1/subscriptions. Events from before the creation are not delivered.
+
+    If the subscription of `receiver` is closed, that one is reopened instead. It then has a gap; see `ReplaySource`.
+    """
 
     queue_id: Id
     event_types: Annotated[list[EventType], Meta(min_length=1, max_length=8, extra_json_schema={"uniqueItems": True})]
     window: Window = _LIMITS.window_default
     attempt_budget: Annotated[int, Meta(ge=1, le=_LIMITS.attempt_budget_max)] = _LIMITS.attempt_budget_default
+    receiver: ReceiverIdentity | UnsetType = UNSET
 
 
 class Binding(Struct, frozen=True, kw_only=True):
@@ -363,7 +375,7 @@ class Subscription(Struct, frozen=True, kw_only=True):
     earlier_names: list[Name] | UnsetType = UNSET
     """The names under which it was bound to a receiver with a handler before."""
     closed: bool = False
-    """Whether it has ended for good. Then `enabled` is false, and `window` and `attempt_budget` are 0."""
+    """Whether it has ended. Then `enabled` is false, and `window` and `attempt_budget` are 0."""
 
     def __post_init__(self) -> None:
         # An older node does not send `closed`, but only a closed subscription has this budget.
@@ -375,7 +387,7 @@ class DeliveryRecord(Struct, frozen=True, kw_only=True):
     """A delivery of an event to a subscription, without the lease's secret and the event's content.
 
     After a release with a delay, it is LEASED until it is due at `lease_until`. `cause` is the text that a consumer
-    gave with such a release.
+    gave with such a release. It is `missed` if it was DISCARDED by closing its subscription, and not by a person.
     """
 
     delivery_id: Id
@@ -390,6 +402,7 @@ class DeliveryRecord(Struct, frozen=True, kw_only=True):
     lease_until: Time | UnsetType = UNSET
     acked_at: Time | UnsetType = UNSET
     cause: str | UnsetType = UNSET
+    missed: bool | UnsetType = UNSET
 
 
 class GrantAttempts(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

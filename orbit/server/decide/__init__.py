@@ -14,7 +14,9 @@ reservation       when a concurrency key is kept for another worker's task
 queue_names       the rules for an application's own queues, such as Celery's
 event             the text of an event
 subscription      whether two subscriptions are the same, and what a consumer may change
+gap               which closed subscription a receiver returns to, and what it has missed
 claim, delivery   which deliveries a claim takes, and how a delivery changes
+recording         how it changes without a lease
 checkpoint        which open deliveries a checkpoint names
 schedule          checks a schedule, and which of its occurrences become tasks
 recurrence        the times of a cron expression or an interval

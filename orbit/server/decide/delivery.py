@@ -118,7 +118,7 @@ TRANSITIONS: Final[Mapping[tuple[DeliveryState, Step], DeliveryState]] = Mapping
         (DeliveryState.DISCARDED, Step.ACKNOWLEDGE): DeliveryState.ACKED,
     }
 )
-"""All possible changes of a delivery. ACKED is the final state."""
+"""All changes of a delivery, except those of `decide.recording`."""
 
 OVER: Final = frozenset({DeliveryState.ACKED, DeliveryState.DISCARDED})
 """In these states, nobody gets the delivery again, and more attempts cannot be granted. Only ACKED means that a

@@ -22,7 +22,9 @@ attempts                attempts, with their receipts, evidence and permits
 instances, workers      workers' sessions, and what operators see of them
 subscriptions           the rows of subscriptions
 closing                 closes one, and finds its last deliveries
+gaps                    reopens one, and reads what it has missed
 deliveries              the rows of deliveries
+recording               changes and renumbers them without a lease
 acknowledged, replay    read acknowledged deliveries and frozen events
 failures                counts failed deliveries, and finds those that wait for a retry
 unattended              whether any consumer takes a subscription's events

@@ -20,6 +20,9 @@ _HAS_UNFINISHED: Final = " OR ".join(
 COUNT: Final = Statement(
     f"SELECT COUNT(*) FROM (SELECT 1 {_UNFINISHED} LIMIT %s) AS found", ("subscription_id", "most")
 )
+KEY: Final = Statement(
+    f"SELECT operation_key FROM {operations} WHERE resource_id = %s AND kind = %s LIMIT 1", ("subscription_id", "kind")
+)
 FREE_KEY: Final = Statement(
     f"DELETE FROM {operations} WHERE resource_id = %s AND kind = %s", ("subscription_id", "kind")
 )

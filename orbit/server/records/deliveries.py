@@ -380,19 +380,24 @@ def page(only: DeliveryState | None) -> Statement:
     return compile_statement(union_all(*parts).order_by(text("delivery_no")).limit(bindparam("page")))
 
 
-AMONG: Final = compile_statement(
-    select(*_SHOWN)
-    .with_hint(deliveries, "FORCE INDEX (uq_deliveries_id)", "mysql")
-    .where(
-        _D.delivery_id.in_(bindparam("delivery_ids", expanding=True)),
-        _D.subscription_id == bindparam("subscription_id"),
-        _D.state.in_(bindparam("states", expanding=True)),
-        _D.delivery_no > bindparam("after"),
+def _among(column: str, index: str) -> Statement:
+    return compile_statement(
+        select(*_SHOWN)
+        .with_hint(deliveries, f"FORCE INDEX ({index})", "mysql")
+        .where(
+            _D[column].in_(bindparam(f"{column}s", expanding=True)),
+            _D.subscription_id == bindparam("subscription_id"),
+            _D.state.in_(bindparam("states", expanding=True)),
+            _D.delivery_no > bindparam("after"),
+        )
+        .order_by(_D.delivery_no)
+        .limit(bindparam("page"))
     )
-    .order_by(_D.delivery_no)
-    .limit(bindparam("page"))
-)
-"""One page of the deliveries with given ids. It reads one row for each id."""
+
+
+AMONG: Final = _among("delivery_id", "uq_deliveries_id")
+OF_EVENTS: Final = _among("event_id", "uq_deliveries_event")
+"""One page of the deliveries with given ids, or of given events. Each reads one row for an id."""
 
 
 def _aware(moment: datetime | None) -> datetime | None:

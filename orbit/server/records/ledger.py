@@ -60,15 +60,20 @@ _SEEN: Final = (
     .correlate(queues)
     .scalar_subquery()
 )
+_UNLOCKED: Final = queues.alias("unlocked")
+_SEEN_COUNT: Final = (
+    select(_UNLOCKED.c.subscriptions).where(_UNLOCKED.c.queue_id == bindparam("queue_id")).scalar_subquery()
+)
 _LOCK_QUEUE: Final = compile_statement(
-    # MySQL reads the locked row when it has the lock, but the subscriptions as they were when the statement began. If a
-    # subscription was created in between, it is missing in the list, but the row's count includes it.
+    # MySQL reads the locked row when it has the lock, but the subqueries as they were when the statement began. If a
+    # subscription was created or reopened in between, the list is outdated, and the two counts differ.
     select(
         func.utc_timestamp(6),
         queues.c.concurrency_limit,
         queues.c.start_limit,
         queues.c.start_window_ms,
         queues.c.subscriptions,
+        _SEEN_COUNT,
         _SEEN,
     )
     .where(queues.c.queue_id == bindparam("queue_id"))
@@ -129,12 +134,12 @@ _UNLEASED: Final = {
 _INSERT_DELIVERIES: Final = InsertRows(
     deliveries, ("delivery_id", "subscription_id", "event_id", "attempt_budget", "created_at", "updated_at", *_UNLEASED)
 )
-INSERT_ACKED: Final = InsertRows(
-    deliveries,
-    ("delivery_id", "subscription_id", "event_id", "attempt_budget", "created_at", "updated_at", "acked_at"),
-    {"state": "'ACKED'", "attempts": "0", "epoch": "0"},
+DELIVERY_COLUMNS: Final = tuple(
+    column.name for column in deliveries.c if column.name not in {"delivery_no", "in_window", "phase"}
 )
-"""For events from before a subscription that its consumer has replayed. Nothing is ever sent for them."""
+"""All that MySQL does not fill in."""
+INSERT_RECORDED: Final = InsertRows(deliveries, DELIVERY_COLUMNS)
+"""For deliveries of old events that are added or renumbered; see `decide.recording`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,12 +248,12 @@ class Ledger:
         locked = answers.pop(len(before))
         if not locked.rows:
             raise ApiError(ErrorCode.NOT_FOUND, "there is no such queue")
-        now, concurrency_limit, start_limit, start_window_ms, count, seen = locked.rows[0]
+        now, concurrency_limit, start_limit, start_window_ms, count, seen_count, seen = locked.rows[0]
         found = [] if seen is None else json.loads(seen)
-        if len(found) != count:
-            # Check that no subscription is missing. Otherwise, it would silently never get the event.
+        if seen_count != count:
+            # Otherwise, a subscription would silently never get the event.
             found = await tx.fetch_whole(_SUBSCRIBERS, queue)
-        # The queue's count includes closed subscriptions, which have no budget.
+        # Closed subscriptions have no budget.
         subscribers = tuple(
             Subscriber(name, frozenset(types.split(" ")), budget) for name, types, budget in found if budget
         )

@@ -36,3 +36,4 @@ SET_KINDS_BY_NAME: Final = _set(**bound(queues, "kinds_by_name"))
 SET_LIMITS: Final = _set(**bound(queues, "concurrency_limit", "start_limit", "start_window_ms"))
 SET_RETENTION: Final = _set(**bound(queues, "retention_days"))
 COUNT_SUBSCRIPTION: Final = _set(subscriptions=queues.c.subscriptions + 1)
+"""Count a creation or a reopening, so that a ledger that has waited for the lock notices it."""

@@ -13,6 +13,8 @@ from sqlalchemy import bindparam, select
 from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.http.tasks import TaskState
+from orbit.server.records.gaps import IS_MISSED
+from orbit.server.records.recording import IS_HELD
 from orbit.server.records.tables import deliveries, events, queue_removals, queues, removed_deliveries, tasks
 
 COUNT_MAX: Final = 500_000
@@ -21,38 +23,45 @@ _RANGES: Final = {
     ReplaySource.ACKNOWLEDGED: ((0, "ACKED"),),
     ReplaySource.SUBSCRIBED: ((0, "ACKED"), (0, "PENDING"), (1, "PENDING"), (1, "LEASED"), (1, "EXPIRED")),
 }
-_DELIVERIES: Final = f"{deliveries} FORCE INDEX (ix_deliveries_claim) WHERE subscription_id = %s"
+_DELIVERIES: Final = f"{deliveries} AS d FORCE INDEX (ix_deliveries_claim) WHERE subscription_id = %s"
 _TASKS: Final = f"{tasks} FORCE INDEX (ix_tasks_listed) WHERE queue_id = %s AND application_id = %s"
 _EVENTS: Final = (
     f"{events} AS e FORCE INDEX ({{}}) LEFT JOIN {deliveries} AS d FORCE INDEX (uq_deliveries_event)"
     " ON d.subscription_id = %s AND d.event_id = e.event_id"
 )
-_VISIBLE: Final = (
-    "e.queue_id = %s AND IF(d.state IS NULL, e.event_type IN (%s)"
+_MAY_GET: Final = (
+    "e.event_type IN (%s) AND (e.occurred_at >= %s"
     # Without the LIMIT, OceanBase makes this a join, and may read all tasks for it.
-    f" AND (SELECT t.application_id FROM {tasks} AS t WHERE t.task_id = e.task_id LIMIT 1) = %s,"
-    " d.state <> 'DISCARDED')"
+    f" OR (SELECT t.application_id FROM {tasks} AS t WHERE t.task_id = e.task_id LIMIT 1) = %s)"
 )
-_VIEWER: Final = ("subscription_id", "queue_id", "event_types", "application_id")
+"""Whether the caller may get an event that has no delivery: it is in the gap, or of its own application."""
+_VISIBLE: Final = f"e.queue_id = %s AND IF(d.state IS NULL, {_MAY_GET}, d.state <> 'DISCARDED' OR {IS_MISSED})"
+_VIEWER: Final = ("subscription_id", "queue_id", "event_types", "gap_since", "application_id")
 
 
-def _deliveries(ranges: tuple[tuple[int, str], ...]) -> Statement:
+def _deliveries(ranges: tuple[tuple[int, str], ...], is_listed: str, *its_names: str) -> Statement:
     merged = " UNION ALL ".join(
-        f"(SELECT delivery_no, delivery_id, event_id FROM {_DELIVERIES} AND in_window = {window} AND state = '{state}'"
+        f"(SELECT delivery_no, delivery_id, event_id, {is_listed} AS is_listed FROM {_DELIVERIES}"
+        f" AND in_window = {window} AND state = '{state}'"
         " AND delivery_no > %s ORDER BY subscription_id, in_window, state, delivery_no LIMIT %s)"
         for window, state in ranges
     )
     return Statement(
-        f"SELECT e.event_id, e.occurred_at, d.delivery_id, d.delivery_no FROM ({merged}) AS d"
+        f"SELECT e.event_id, e.occurred_at, d.delivery_id, d.delivery_no, d.is_listed FROM ({merged}) AS d"
         # For a plain join, OceanBase may read all events.
         f" JOIN LATERAL (SELECT event_id, occurred_at FROM {events} WHERE event_id = d.event_id LIMIT 1) AS e"
         " ORDER BY d.delivery_no LIMIT %s",
-        (*("subscription_id", "number", "page") * len(ranges), "page"),
+        (*(*its_names, "subscription_id", "number", "page") * len(ranges), "page"),
     )
 
 
-DELIVERIES: Final = {source: _deliveries(ranges) for source, ranges in _RANGES.items()}
-"""A page of deliveries in the order of their creation, which for one task is that of its versions."""
+DELIVERIES: Final = {source: _deliveries(ranges, f"NOT {IS_HELD}") for source, ranges in _RANGES.items()}
+"""A page of deliveries in the order of their creation, which for one task is that of its versions.
+
+The last column says whether each is listed. A held one still belongs to the source that a replay has found it in.
+"""
+HELD: Final = _deliveries(((0, "PENDING"), (1, "PENDING"), (1, "LEASED")), IS_HELD)
+MISSED: Final = _deliveries(((0, "DISCARDED"),), f"(d.updated_at >= %s AND {IS_MISSED})", "gap_since")
 TASKS: Final = Statement(
     " UNION ALL ".join(
         f"(SELECT updated_at, task_id FROM {_TASKS} AND state = '{state}'"
@@ -85,10 +94,12 @@ COUNT_TASKS: Final = Statement(
     ("queue_id", "application_id", "time"),
 )
 OF_TASKS: Final = Statement(
-    f"SELECT e.event_id, e.occurred_at, d.delivery_id, d.state, e.task_id FROM {_EVENTS.format('uq_events_version')}"
+    "SELECT e.event_id, e.occurred_at, d.delivery_id, d.state, e.task_id,"
+    f" d.state IS NULL OR d.state = 'DISCARDED' OR {IS_HELD} FROM {_EVENTS.format('uq_events_version')}"
     f" WHERE {_VISIBLE} AND e.task_id IN (%s) ORDER BY e.task_id, e.task_version LIMIT %s",
     (*_VIEWER, "task_ids", "most"),
 )
+"""The last column says whether only a replay brings the event: it has no delivery, or a missed or held one."""
 SIZES: Final = Statement(
     f"SELECT e.event_id, LENGTH(e.event) FROM {_EVENTS.format('PRIMARY')} WHERE {_VISIBLE} AND e.event_id IN (%s)",
     (*_VIEWER, "event_ids"),
@@ -108,11 +119,12 @@ REMOVED: Final = Statement(
 )
 """There are more than `retention.REMEMBERED` if the first of them was acknowledged together with others."""
 
-WITHOUT_DELIVERY: Final = Statement(
-    f"SELECT e.event_id, e.task_id, UTC_TIMESTAMP(6) FROM {_EVENTS.format('PRIMARY')} WHERE {_VISIBLE}"
-    " AND e.event_id IN (%s) AND d.state IS NULL ORDER BY e.task_id, e.task_version",
+VISIBLE_TASKS: Final = Statement(
+    f"SELECT e.event_id, e.task_id FROM {_EVENTS.format('PRIMARY')}"
+    f" WHERE e.queue_id = %s AND (d.state IS NOT NULL OR {_MAY_GET}) AND e.event_id IN (%s)",
     (*_VIEWER, "event_ids"),
 )
+"""The events that have a delivery in any state, or may get one."""
 HOLD_TASKS: Final = compile_statement(
     select(tasks.c.task_id)
     .where(tasks.c.task_id.in_(bindparam("task_ids", expanding=True)))

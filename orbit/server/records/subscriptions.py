@@ -29,7 +29,7 @@ KEYS: Final = compile_whole(
 OPEN: Final = "s.attempt_budget > 0"
 """Whether the subscription `s` is not closed.
 
-No request can set a budget of 0 or change a budget, so not even an older node can undo this mark. A closed subscription
+Only closing and reopening change a budget, so a node that knows neither cannot undo this mark. A closed subscription
 is also paused, and has a window of 0, so that an older node sends nothing even after it has resumed it.
 """
 IS_OPEN: Final = subscriptions.c.attempt_budget > literal_column("0")

@@ -7,17 +7,30 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit.mysql.errors import NotCommitted
+from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configured_level
 from orbit.runtime.output import write_lines
-from receiver.core.command.run import exit_on_error, print_stderr, read_settings, run_or_exit
+from orbit.sdk import HTTPError
+from receiver.core.command.run import (
+    connect_orbit_and_database,
+    exit_on_error,
+    print_stderr,
+    read_settings,
+    run_or_exit,
+)
+from receiver.core.explanations import explain_error
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.records.migrate import migrate
+from receiver.core.restore.gap import end_gap_if_empty
 from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
+from receiver.core.setup.binding import read_database_identity
 from receiver.core.setup.install import AlreadyInstalled, init
-from receiver.core.setup.subscribe import list_other_receivers, subscribe, window_advice
+from receiver.core.setup.subscribe import find_first_closed, list_other_receivers, subscribe, window_advice
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
+    from orbit.sdk import Subscription
     from receiver.core.settings import Settings
 
 
@@ -88,8 +101,9 @@ async def _create_tables(dsn: DSN, *, exist_ok: bool = False) -> None:
 
 
 def _subscribe(settings: Settings) -> None:
-    subscription = run_or_exit(subscribe(settings))
+    subscription = run_or_exit(_subscribe_with_database(settings))
     write_lines(f"subscription_id={subscription.subscription_id}")
+    run_or_exit(_say_what_was_missed(settings, subscription))
     if not subscription.enabled:
         print_stderr(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
     if advice := window_advice(subscription):
@@ -106,3 +120,29 @@ def _subscribe(settings: Settings) -> None:
         )
     name_prefix = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
     _advise(f"next, run: {name_prefix}receiver consume")
+
+
+async def _subscribe_with_database(settings: Settings) -> Subscription:
+    async with Lane(settings.dsn, name="receiver-init") as lane:
+        database = await read_database_identity(lane, settings)
+    return await subscribe(settings, database)
+
+
+async def _say_what_was_missed(settings: Settings, subscription: Subscription) -> None:
+    if closed := await find_first_closed(settings, subscription):
+        print_stderr(
+            f"this is a new subscription, because the closed one, {closed.subscription_id}, has another database, or"
+            " Orbit's node is too old to reopen it. Results from before now are neither delivered nor checked after a"
+            " restore. To fetch those of this application, with the permission tasks:read, run:"
+            f" receiver replay --since {closed.created_at}"
+        )
+    try:
+        async with connect_orbit_and_database(settings, "receiver-init") as (client, lane):
+            gap = await end_gap_if_empty(client, lane, settings.scope, subscription.subscription_id)
+    except (HTTPError, NotCommitted) as error:
+        # Subscribing needs neither events:read nor SELECT.
+        if subscription.binding:
+            print_stderr(f"it is not known whether results were missed: {explain_error(error)}; see: receiver status")
+        return
+    if gap is not None:
+        print_stderr(f"warning: {gap.title}. {gap.advice} {gap.command}")

@@ -37,6 +37,7 @@ from receiver.core.records.access import RowReader
 from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.core.repair.verify.reading import TableReader
+from receiver.core.restore.fence import Fence
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.retention.cleaner import load_cleaners
 from receiver.core.retention.common import split_outbox_entries
@@ -106,6 +107,8 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
+    if not dry_run:
+        run_or_exit(_refuse_during_restore(settings))
     run, cleaners = PruneRun(dsn, settings, older_than), [] if dry_run else load_cleaners()
     for cleaner in cleaners:
         run_or_exit(cleaner.before_prune(run), variable)
@@ -123,6 +126,11 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         write_lines(f"{prefix}_events={pruned.events} {prefix}_views={pruned.views}{outbox_field}")
     else:
         write_lines(f"{prefix}_results={pruned.events} saved_bytes={pruned.saved_bytes}{outbox_field}")
+
+
+async def _refuse_during_restore(settings: Settings) -> None:
+    async with Lane(settings.dsn, name="receiver-prune-check") as lane:
+        await Fence.joined(lane, settings.scope)
 
 
 async def _prune_inbox(

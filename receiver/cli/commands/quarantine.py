@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 import click
 import msgspec
 
+from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
@@ -52,30 +53,34 @@ from receiver.core.observe.backlog import delivery_cause
 from receiver.core.quarantine.failure import NOT_KEPT, Failure
 from receiver.core.quarantine.refusal import differing_members, explain_refusal
 from receiver.core.quarantine.retry import record_failure, retry_event
-from receiver.core.quarantine.rows import Quarantine
+from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.access import if_migrated
 from receiver.core.records.body import BodyState, classify_body
 from receiver.core.records.quarantine import QuarantineState
-from receiver.core.repair import results
+from receiver.core.repair import redelivery, reports, results
 from receiver.core.repair.discards import discard_events
 from receiver.core.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
+from receiver.core.restore.fence import Fence
 from receiver.core.settings import load_consume_settings, load_settings
+from receiver.core.setup.admission import Admission
 from receiver.core.setup.binding import check_binding
-from receiver.core.setup.names import read_names
 from receiver.core.setup.startup import check_at_start, check_essentials
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import AsyncIterator, Callable, Collection, Sequence
 
-    from orbit.sdk import DeliveryRecord
     from orbit.terminal.lines import Members
     from receiver.core.quarantine.rows import QuarantineEntry
     from receiver.core.settings import ConsumeSettings, Settings
 
 _ROW_CHANGED: Final = "the stored row was changed after it arrived; run: receiver verify"
 _HOW_TO_FINISH_DISCARD: Final = (
-    "the receiver will not store what is marked here. To finish, with the permission events:manage, run:"
-    " receiver quarantine discard --cause discarded"
+    "the receiver will not store what is marked here. To finish, use the permission events:manage. If a replay has"
+    " refused the results, repeat this command, and otherwise run: receiver quarantine discard --cause discarded"
+)
+_ONLY_DISCARDED_HERE: Final = (
+    "Orbit's node is too old to discard what a replay has refused, or the subscription is another receiver's. So after"
+    " restoring an earlier backup, a replay tries such a result again"
 )
 _DISCARD_RETRY_S: Final = 5
 """For how many seconds a discard is retried, because Orbit cannot discard a delivery while a consumer has it."""
@@ -137,7 +142,7 @@ def _print_with_failure(printer: Printer, fields: Members, failure: Failure | No
 async def retry(
     settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool
 ) -> None:
-    """Store the chosen events, and have Orbit send them again to be acknowledged."""
+    """Store the chosen events, and have Orbit acknowledge them."""
     _require_ids_or_option(delivery_ids, everything, "--all")
     await _store_events(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
 
@@ -181,13 +186,8 @@ async def _store_events(
     """
     configure_logging("ERROR")
     printer = Printer(as_json, one_by_one=True)
-    stored_ids = set()
-    async with Lane(settings.dsn, name="receiver-retry") as lane:
-        await check_at_start(lane)
-        subscription = await _check_binding(lane, settings)
-        names = await read_names(lane, settings.scope, subscription)
-        quarantine = Quarantine(lane, **settings.scope)
-        store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
+    stored_ids: list[str] = []
+    async with _open_writer(settings) as (quarantine, store, admission, fence):
         # The list has the newest first, but events are stored in their original order.
         entries = [] if delivery_ids else reversed(await quarantine.list_entries())
         states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
@@ -198,29 +198,44 @@ async def _store_events(
             if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
                 result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
             else:
-                result = await _try_to_store(store, quarantine, delivery_id, is_intended)
+                # The store reads the fence too, but would wait for each event in turn.
+                await quarantine.lane.read(fence.check, budget_s=CALL_S)
+                result = await _try_to_store(store, admission, quarantine, delivery_id, is_intended)
                 if "reason" not in result:  # only a failure has a reason
-                    stored_ids.add(delivery_id)
+                    stored_ids.append(delivery_id)
             printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
-        # `receiver replay` can fetch events from before the subscription existed. They have no delivery, so the
-        # quarantine uses the event's id instead, and Orbit is told of them separately.
-        replayed_ids = [
-            entry.delivery_id
-            for entry in await quarantine.list_entries()
-            if entry.event_id == entry.delivery_id and entry.delivery_id in stored_ids
-        ]
-    # The deliveries of the stored events are still unacknowledged. Orbit sends them once more, so that the running
-    # receiver finds them to be duplicates, and acknowledges them.
-    if stored_ids:
-        failure_message = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
-        request = partial(_redeliver, attempts=1, is_selected=lambda delivery: delivery.delivery_id in stored_ids)
-        await try_orbit_request(request, failure_message)
-        if replayed_ids:
-            await try_orbit_request(
-                partial(results.note_replayed, stored=replayed_ids), "Orbit has not recorded the replayed events"
-            )
-    if stored_ids != set(chosen_ids):
+        await _report_stored(settings, quarantine, stored_ids)
+    if set(stored_ids) != set(chosen_ids):
         raise SystemExit(EXIT_FAILURE)
+
+
+@asynccontextmanager
+async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[tuple[Quarantine, Store, Admission, Fence]]:
+    """Check the database, its binding and its fence, and yield a store that goes on checking them."""
+    async with Lane(settings.dsn, name="receiver-retry") as lane:
+        await check_at_start(lane)
+        subscription = await _check_binding(lane, settings)
+        fence = await Fence.joined(lane, settings.scope)
+        admission = Admission(settings, fence.require, fence.check_server)
+        await admission.prepare(lane, subscription, (subscription and subscription.binding) or None)
+    hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
+    async with Lane(settings.dsn, name="receiver-retry", hosts=hosts) as lane:
+        yield Quarantine(lane, **settings.scope), Store(lane, **admission.for_store), admission, fence
+
+
+async def _report_stored(settings: ConsumeSettings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
+    if not delivery_ids:
+        return
+    event_of_entry = await quarantine.read_event_ids(delivery_ids)
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            uncovered = await reports.report_stored(client, settings.subscription_id, quarantine, event_of_entry)
+    except OrbitError as error:
+        await quarantine.request_retry(delivery_ids)  # whoever takes the request finds a duplicate, and reports it
+        print_stderr(f"Orbit was not told of the stored events, so a running receiver will: {explain_error(error)}")
+        return
+    for delivery_id in sorted(uncovered):
+        print_stderr(f"the result of delivery {delivery_id} is stored, but {reports.NOT_COVERED}")
 
 
 @with_settings(load_consume_settings)
@@ -236,7 +251,7 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
         chosen = [
             delivery for delivery in tried if delivery.event_id not in discarded and cause in (None, delivery.cause)
         ]
-        waiting, granted = await results.redeliver(client, settings.subscription_id, chosen, attempts)
+        waiting, granted = await redelivery.redeliver(client, settings.subscription_id, chosen, attempts)
     if left_ids := left_ids.difference(await find_orbit_discards(sorted(left_ids))):
         print_stderr(
             f"refused results that have no failed delivery to repeat, as after a replay: {len(left_ids)};"
@@ -271,6 +286,10 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
                 raise SystemExit(EXIT_FAILURE)
             known_ids.update(failed_ids or ())
         orbit_problem = await _discard_in_orbit(settings, quarantine, sorted(known_ids))
+        if not orbit_problem and known_ids:
+            report = partial(reports.report_discarded, quarantine=quarantine, delivery_ids=sorted(known_ids))
+            if await try_orbit_request(report, "Orbit may still expect a result that a replay has refused") is False:
+                print_stderr(_ONLY_DISCARDED_HERE)
         states = await quarantine.read_states(known_ids)
         if cause is not None and not known_ids and await quarantine.open_delivery_ids():
             print_stderr(
@@ -324,7 +343,7 @@ async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts
         if everything:
             deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
             delivery_ids = [delivery.delivery_id for delivery in deliveries]
-        granted = await results.grant_attempts(client, delivery_ids, attempts)
+        granted = await redelivery.grant_attempts(client, delivery_ids, attempts)
     write_lines(f"granted={granted} already_acknowledged={len(delivery_ids) - granted}")
 
 
@@ -344,14 +363,6 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
         # events are in this receiver's quarantine, and so were delivered to this name and database.
         await check_binding(None, lane, settings)
         return None
-
-
-async def _redeliver(
-    client: OrbitClient, subscription_id: str, attempts: int, is_selected: Callable[[DeliveryRecord], bool]
-) -> tuple[int, int]:
-    """Have Orbit send the selected failed deliveries again. Return how many were waiting, and how many had expired."""
-    chosen = [delivery for delivery in await list_tried_deliveries(client, subscription_id) if is_selected(delivery)]
-    return await results.redeliver(client, subscription_id, chosen, attempts)
 
 
 async def _discard_failed_deliveries(
@@ -385,11 +396,16 @@ async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery
 
 
 async def _try_to_store(
-    store: Store, quarantine: Quarantine, delivery_id: str, is_intended: Callable[[HandlerFailed], bool]
+    store: Store,
+    admission: Admission,
+    quarantine: Quarantine,
+    delivery_id: str,
+    is_intended: Callable[[HandlerFailed], bool],
 ) -> dict[str, str]:
     """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
     try:
-        applied = await retry_event(store, quarantine, delivery_id)
+        with admission.requested((await quarantine.read_event_ids([delivery_id])).get(delivery_id)):
+            applied = await retry_event(store, quarantine, delivery_id)
     except (EventRefused, Undecided) as error:
         reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
         if isinstance(error, HandlerFailed) and not is_intended(error):

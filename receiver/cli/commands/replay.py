@@ -33,6 +33,7 @@ from receiver.core.handler.function import is_handler_named
 from receiver.core.handler.mistakes import MistakeKind
 from receiver.core.observe import mistakes
 from receiver.core.restore.fence import Fence
+from receiver.core.restore.gap import may_be_removed
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.restore.replay import ReplayCounts, ReplaySelection, open_replay
 from receiver.core.settings import UNNAMED_HANDLER, warn_of_weak_tls
@@ -43,13 +44,17 @@ from receiver.core.setup.probe import Probe
 from receiver.core.setup.startup import check_handler_tables
 
 if TYPE_CHECKING:
+    from orbit.protocol.http.replay import ReplayPage
+    from receiver.core.restore.replay import Replay
     from receiver.core.settings import ConsumeSettings
 
 
-def replay(since: datetime | None, task_id: str | None, *, missing: bool, everything: bool, dry_run: bool) -> None:
+def replay(
+    since: datetime | None, task_id: str | None, *, missing: bool, gap: bool, everything: bool, dry_run: bool
+) -> None:
     """Replay the chosen results, and print the numbers."""
-    if [missing, everything, since is not None, task_id is not None].count(True) != 1:
-        raise click.UsageError("give exactly one of --missing, --since, --task and --all")
+    if [missing, gap, everything, since is not None, task_id is not None].count(True) != 1:
+        raise click.UsageError("give exactly one of --missing, --gap, --since, --task and --all")
     settings = read_subscribed_settings()
     warn_of_weak_tls(settings.dsn)
     features.warn_of_handler(settings.handler, settings.dsn, settings.mistakes)
@@ -61,7 +66,9 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
             f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago"
         )
     # EARLIER comes first, so that the events of a task are stored in the order of their versions.
-    sources = [ReplaySource.ACKNOWLEDGED] if missing else [ReplaySource.EARLIER, ReplaySource.SUBSCRIBED]
+    sources = [ReplaySource.EARLIER, ReplaySource.GAP, ReplaySource.SUBSCRIBED]
+    if missing or gap:
+        sources = [ReplaySource.ACKNOWLEDGED if missing else ReplaySource.GAP]
     counts = run_or_exit(
         _replay(settings, [ReplaySelection(source, since, task_id) for source in sources], dry_run=dry_run)
     )
@@ -100,38 +107,65 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
     ):
         subscription = await find_subscription(client, settings)
         await _check_database(client, lane, settings, subscription, dry_run=dry_run)
-        fence = Fence(settings)
+        fence = Fence(settings.scope, has_handler=settings.handler is not None)
         admission = Admission(settings, fence.require, fence.check_server)
         await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
             await _warn_of_dangers(lane, settings, subscription, selections[0].source)
             await fence.resume(lane)  # declares that no restore is running
         replayer = await stack.enter_async_context(open_replay(client, settings, admission))
-        # Read the first page of each selection in advance, because it has the total for the progress bar.
-        pages = {}
-        for selection in selections:
-            try:
-                pages[selection] = await replayer.page(selection)
-            except HTTPError as error:
-                if selection.source is not ReplaySource.EARLIER or error.code != ErrorCode.PERMISSION_DENIED:
-                    raise
-                print_stderr("results from before the subscription are left out: the credential lacks tasks:read")
+        pages = await _read_first_pages(replayer, selections)
         with progress("replaying", sum(page.total or 0 for page in pages.values())) as advance:
             for selection, page in pages.items():
                 await replayer.run(selection, page, dry_run=dry_run, progress=advance)
         if not dry_run:
-            for selection in pages:
-                # Tell Orbit that the earlier results are stored now, so that their loss in a later restore is noticed.
-                if selection.source is ReplaySource.EARLIER and not await replayer.note_earlier(selection):
-                    print_stderr(
-                        "this Orbit cannot record results from before the subscription: replay again after a restore"
-                    )
+            _report_unrecorded(replayer)
+            if gap_page := pages.get(
+                ReplaySelection(ReplaySource.GAP)
+            ):  # the whole gap, and not a part by time or task
+                await _end_gap(client, settings, replayer, gap_page)
             if await PermanentLosses(client, lane, settings.scope, settings.subscription_id).record():
                 print_stderr(
                     "some lost results cannot be replayed, because Orbit has removed them; see: receiver status"
                 )
     _report_removed_results(selections[0], subscription, replayer.counts)
     return replayer.counts
+
+
+async def _read_first_pages(replayer: Replay, selections: list[ReplaySelection]) -> dict[ReplaySelection, ReplayPage]:
+    """Read these in advance, because they have the totals for the progress bar."""
+    pages: dict[ReplaySelection, ReplayPage] = {}
+    for selection in reversed(selections):
+        # The subscription's own page tells whether there is a gap, and an older node knows none.
+        if selection.source is ReplaySource.GAP and pages and not any(page.gap for page in pages.values()):
+            continue
+        try:
+            pages[selection] = await replayer.page(selection)
+        except HTTPError as error:
+            if selection.source is not ReplaySource.EARLIER or error.code != ErrorCode.PERMISSION_DENIED:
+                raise
+            print_stderr("results from before the subscription are left out: the credential lacks tasks:read")
+    return dict(reversed(pages.items()))
+
+
+def _report_unrecorded(replayer: Replay) -> None:
+    if not replayer.adoption.records_stored:
+        print_stderr("this Orbit cannot record results from before the subscription: replay again after a restore")
+    elif replayer.counts.refused and not replayer.adoption.records_owed:
+        print_stderr(
+            "this Orbit cannot record refused results from before the subscription: replay again after a restore"
+        )
+
+
+async def _end_gap(client: OrbitClient, settings: ConsumeSettings, replayer: Replay, first_page: ReplayPage) -> None:
+    """End the gap that a replay has fetched, unless an operator has yet to act on it."""
+    if first_page.gap is UNSET or replayer.counts.refused:
+        return
+    # Ask again, because retention goes on during the replay.
+    if may_be_removed(await replayer.page(ReplaySelection(task_id="0" * 32))):
+        print_stderr("Orbit's retention has removed tasks that ended during the gap; see: receiver status")
+    else:
+        await client.end_gap(settings.subscription_id, first_page.gap.number)
 
 
 def _report_removed_results(selection: ReplaySelection, subscription: Subscription, counts: ReplayCounts) -> None:
@@ -141,7 +175,7 @@ def _report_removed_results(selection: ReplaySelection, subscription: Subscripti
         since = parse_time(subscription.created_at, "created_at")
     removed_until = counts.removed_until
     has_found_task = selection.task_id and counts.listed
-    if removed_until is None or has_found_task:
+    if removed_until is None or has_found_task or selection.source is ReplaySource.GAP:
         return
     if since is None or since <= removed_until:
         print_stderr(

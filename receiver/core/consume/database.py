@@ -34,7 +34,9 @@ async def open_database(settings: ConsumeSettings) -> AsyncIterator[Database]:
     """Provide the lanes, which connect when they are first used."""
     dsn, allowance = settings.dsn, settings.allowance
     # When a restore begins, the receiver pauses. It exits instead if an embedded Orbit's tables are restored too.
-    fence = Fence(settings, halt_after_restore if settings.embedded else None)
+    fence = Fence(
+        settings.scope, halt_after_restore if settings.embedded else None, has_handler=settings.handler is not None
+    )
     # The fence looks for a restore in each transaction that stores events, and on each new connection.
     admission = Admission(settings, require_fence=fence.require, check_server=fence.check_server)
     # The lanes share `hosts`, so that they agree on the primary server, and run the same checks on it.

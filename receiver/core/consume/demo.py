@@ -29,7 +29,7 @@ from orbit.sdk import (
 )
 from receiver.core.inbox.outcome import Applied, EventRefused, Undecided
 from receiver.core.inbox.queue import InboxQueue
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.queries import CALL_TIMEOUT_S, Queries
 from receiver.core.setup.binding import read_database_identity
 from receiver.core.setup.startup import check_at_start
@@ -56,7 +56,7 @@ class Demo:
         self._queue_id = settings.credentials.queue_id
         self._client = client
         self._lane = lane
-        self._store = Store(lane, consumer_name=settings.consumer_name, queue_id=self._queue_id)
+        self._store = UncheckedStore(lane, consumer_name=settings.consumer_name, queue_id=self._queue_id)
         self._interrupted = interrupted
         self._deadline = lease_clock.now() + TIMEOUT_S
         self._task_id = ""

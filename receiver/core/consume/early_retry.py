@@ -34,7 +34,7 @@ from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import watched
-from orbit.sdk import DeliveryState, OrbitError
+from orbit.sdk import OrbitError
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.core.consume.reporting import ExceptionFields, report_stored
 from receiver.core.inbox.attempts import RETRYING
@@ -45,7 +45,7 @@ from receiver.core.quarantine.refusal import DISCARDED, RefusedEvent, UnparsedEv
 from receiver.core.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.core.records.access import if_migrated
 from receiver.core.records.quarantine import MAX_EVENTS
-from receiver.core.repair import results
+from receiver.core.repair import reports
 from receiver.core.repair.discards import discard_events
 from receiver.core.restore.deliveries import discarded_in_orbit, fetch_events
 from receiver.core.setup.binding import none_if_unsupported
@@ -312,7 +312,7 @@ class EarlyRetry:
                 _log.info("requested retry stored", **_log_fields(entry), outcome=str(applied.outcome))
                 if isinstance(event, Event):
                     report_stored(self._tally, Acknowledge(applied), [QueueEntry(event=event, deadline=0)], started_at)
-                await self._request_redelivery(entry)
+                    await self._report_stored(entry, event)
                 await self._quarantine.end_request(entry.delivery_id)
 
     async def _record_refusal(
@@ -328,22 +328,11 @@ class EarlyRetry:
         )
         await self._quarantine.keep_again(entry, refused)
 
-    async def _request_redelivery(self, entry: QuarantineEntry) -> None:
-        """Ask Orbit to deliver an event that is stored now. The consumer then acknowledges it as a duplicate."""
-        client, subscription_id = self._client, self._subscription_id
+    async def _report_stored(self, entry: QuarantineEntry, event: Event) -> None:
         try:
-            # An event from before the subscription came by a replay and has no delivery, so the quarantine uses the
-            # event's id instead. Orbit is then simply told that it is stored.
-            if entry.delivery_id == entry.event_id:
-                await results.note_replayed(client, subscription_id, [entry.delivery_id])
-            else:
-                deliveries = await results.find_deliveries(client, subscription_id, [entry.delivery_id])
-                live = [
-                    delivery
-                    for delivery in deliveries
-                    if delivery.state not in {DeliveryState.ACKED, DeliveryState.DISCARDED}
-                ]
-                await results.redeliver(client, subscription_id, live, attempts=1)
+            stored = {entry.delivery_id: event.event_id}
+            if await reports.report_stored(self._client, self._subscription_id, self._quarantine, stored):
+                _log.warning("Orbit not told of a stored event", **_log_fields(entry), reason=reports.NOT_COVERED)
         except OrbitError as error:
             if error.temporary:
                 raise  # the request stays, and its next try finds the event stored

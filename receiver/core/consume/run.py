@@ -6,13 +6,14 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack, aclosing, nullcontext
+from contextlib import AsyncExitStack, aclosing, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
-from orbit.sdk import EventConsumer, OrbitClient
+from orbit.sdk import EventConsumer, OrbitClient, OrbitError
 from orbit.sdk.usercode.functions import called
 from receiver import features
 from receiver.core.consume.database import Database, open_database
@@ -27,6 +28,7 @@ from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.hangs import HangWatch
 from receiver.core.observe.mistakes import record_configured_handler
 from receiver.core.observe.monitor import Monitor
+from receiver.core.restore.gap import end_gap_if_empty
 from receiver.core.setup.binding import bind
 from receiver.core.setup.connections import warn_of_limit
 from receiver.core.setup.startup import check_handler_tables
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from typing import TypeAlias
 
+    from orbit.mysql.lane import Lane
     from orbit.runtime.monitor import Address
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk import ConsumerCounts
@@ -44,6 +47,7 @@ if TYPE_CHECKING:
     from receiver.core.handler.transaction import OnResult
     from receiver.core.inbox.queue import Observer
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.restore.fence import Fence
     from receiver.core.settings import ConsumeSettings
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
@@ -85,7 +89,7 @@ async def consume(
             database,
             draining=shutdown.drain,
             observer=_queue_observer(settings),
-            retry_rules=partial(_retry_rules, client, ExceptionFields()),
+            retry_rules=partial(_retry_rules, client, database.fence, ExceptionFields()),
         ) as path,
         aclosing(
             Services(settings, client, database, path, shutdown.drain, hangs=hangs, has_metrics=http is not None)
@@ -123,8 +127,8 @@ def _queue_observer(settings: ConsumeSettings) -> Observer | None:
     return next((observer for observer in observers if observer is not None), None)
 
 
-def _retry_rules(client: OrbitClient, fields: ExceptionFields, quarantine: Quarantine) -> RetryRules:
-    rules = (feature.retry_rules(client, quarantine, fields) for feature in features.in_use())
+def _retry_rules(client: OrbitClient, fence: Fence, fields: ExceptionFields, quarantine: Quarantine) -> RetryRules:
+    rules = (feature.retry_rules(client, quarantine, fence, fields) for feature in features.in_use())
     return next(filter(None, rules), RetryRules())
 
 
@@ -155,10 +159,17 @@ async def _run_startup_checks(
         await retry_while_unavailable(partial(check_requirements, client, probe.lane), has_answered=True)
     binding = await retry_while_unavailable(partial(bind, client, probe.lane, settings, subscription))
     await admission.prepare(probe.lane, subscription, binding)
+    await _log_gap(client, probe.lane, settings)
     await record_configured_handler(probe.lane, settings, admission.earlier_names)
     if not admission.earlier_names and (names := await probe.other_names()):
         # A new receiver name can be intended. But if it is a mistake, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
+
+
+async def _log_gap(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> None:
+    with suppress(OrbitError, DatabaseError):  # `receiver status` reports it too
+        if gap := await end_gap_if_empty(client, lane, settings.scope, settings.subscription_id):
+            _log.error("results missed", at_least=gap.missed, since=gap.since, command="receiver status")
 
 
 async def _run(consumer: EventConsumer, services: Services, shutdown: Shutdown) -> None:

@@ -19,6 +19,7 @@ from receiver.core.inbox.store import Store
 from receiver.core.observe.hangs import HangWatch
 from receiver.core.observe.mistakes import keep_recording_mistakes
 from receiver.core.observe.monitor import Monitor
+from receiver.core.repair.reports import keep_reporting_stored
 from receiver.core.repair.verify.examine import are_tables_consistent
 from receiver.core.repair.verify.rules import Scope
 from receiver.core.restore.loss import LossCheck
@@ -99,6 +100,9 @@ class Services:
             keep_recording_mistakes(settings.mistakes, lanes, settings.scope),
             *(loop for service in self.monitor.services for loop in service.loops()),
             fence.follow_storing(lanes),
+            keep_reporting_stored(
+                self.client, lanes, settings, database.admission.earlier_names, every_s=self._loss_watch.every_s
+            ),
             watched("spare connections")(settings.allowance.close_spare)(),
         ]
         if self._retention is not None:

@@ -5,6 +5,7 @@ for each of these events, and an attempt of a delivery can have several. An even
 no answer. Its *type* is the name of its task, which is in the field `event.handler`.
 
 store             the transaction, and what a duplicate key (error 1062) means in it
+unchecked         a store for events that are made up
 statements        its SQL
 calls             the calls of the handler in it
 queue             starts the transactions, and repeats them, also after an unconfirmed COMMIT

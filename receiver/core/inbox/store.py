@@ -92,8 +92,8 @@ class Store:
         *,
         consumer_name: str,
         queue_id: str,
+        admit: Admit,
         on_result: Dispatcher | None = None,
-        admit: Admit | None = None,
         earlier_names: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._lane = lane
@@ -223,7 +223,7 @@ class Store:
         With `compare`, the views are locked and read before they are written. Without it, this fails with NOT_NEWER if
         an event is not newer than its view, or if the handler would get an event of a task that has already succeeded.
         """
-        checks = () if self._admit is None else self._admit.begin(transaction)
+        checks = self._admit.begin(transaction)
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
         insert_events = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
         earlier_names = () if calls is None else self._earlier_names()
@@ -264,7 +264,7 @@ class Store:
             report_duplicate=not reads_views,
             then_application=calls is not None and any(function_of(self.on_result, event) for event in for_handler),
         )
-        if self._admit is not None and (refused := self._admit.judge(answers[len(writes) :], events)):
+        if refused := self._admit.judge(answers[len(writes) :], events):
             raise _Conflicts(refused)
 
         if calls is not None:

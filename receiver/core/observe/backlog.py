@@ -70,7 +70,7 @@ class Backlog(NamedTuple):
     is_sent_in_vain: bool = False
     """Whether a delivery keeps coming back without a cause. Others may be stored meanwhile, so ask the inbox too."""
     is_closed: bool = False
-    """Whether the subscription has ended for good. Nothing waits then, even before Orbit has discarded it all."""
+    """Whether the subscription is closed. Nothing waits then, even before Orbit has discarded it all."""
 
     @property
     def stopped(self) -> bool:

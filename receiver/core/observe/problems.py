@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from receiver.core.observe.backlog import Backlog
     from receiver.core.observe.mistakes import RecordedMistake
+    from receiver.core.restore.gap import GapReport
 
 RECENTLY_STORED_S: Final = UNATTENDED_S
 """A receiver that has stored an event within this time counts as working."""
@@ -82,6 +83,7 @@ def find_problems(
     quarantined: int | None = None,
     missing: int | None = None,
     gone: int = 0,
+    gap: GapReport | None = None,
     doubt_s: float = 0.0,
     storing: bool | None = False,
     mistakes: Iterable[RecordedMistake] = (),
@@ -97,6 +99,7 @@ def find_problems(
     quarantined   the number of events that wait in the quarantine
     missing       the number of acknowledged events that the database does not have
     gone          the number of lost events that Orbit has removed too, so that they cannot be replayed
+    gap           what the subscription has missed while it was closed
     doubt_s       the age of the oldest unconfirmed COMMIT
     storing       whether an event was stored a moment ago, or None if that is not known
     mistakes      recorded misuses that can double or lose rows, such as a handler's write outside of its transaction
@@ -127,6 +130,9 @@ def find_problems(
     if refused > 0 and not handler_failure and not paused:
         uncounted = None if isinstance(backlog, Unanswered) else backlog.uncounted
         problems.append(_quarantine_problem(refused, uncounted, restored=bool(missing)))
+    is_closed = not isinstance(backlog, Unanswered) and backlog.is_closed
+    if gap is not None and not (gap.is_empty or paused or is_closed):  # it cannot be fetched then
+        problems.append(Problem(source="Orbit", title=gap.title, advice=gap.advice, command=gap.command, urgent=True))
     if gone:
         problems.append(_lost_events_problem(gone))
     problems += of_features
@@ -398,8 +404,8 @@ def _waiting_deliveries_problems(
             source="Orbit",
             title="The subscription is closed",
             advice="Orbit neither sends nor keeps results for this receiver. If it is still needed, unset any"
-            " ORBIT_SUBSCRIPTION_ID, subscribe again, and fetch the results in between:",
-            command="receiver init --subscribe && receiver replay --all",
+            " ORBIT_SUBSCRIPTION_ID, and subscribe again. That also says how to fetch what it has missed:",
+            command="receiver init --subscribe",
             urgent=True,
         )
     elif not backlog.enabled:

@@ -34,6 +34,7 @@ from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.fence import is_paused
 from receiver.core.records.queries import Queries, TooLarge
 from receiver.core.restore.deliveries import discarded_in_orbit
+from receiver.core.restore.gap import read_gap
 from receiver.core.restore.loss import LossCheck, NodeTooOld
 from receiver.core.settings import ConsumeSettings
 from receiver.core.setup.startup import check_quarantine
@@ -191,6 +192,9 @@ async def run_survey(
     )
     if "missing_unknown" in fields:
         examination.unanswered.append(f"missing events: {fields['missing_unknown']}")
+    gap = None
+    if loss_check is not None and not isinstance(missing_fields, Unanswered):
+        gap = await examination.ask("missed results", read_gap(client, lanes, settings.scope, settings.subscription_id))
     database_problem = reason_if_unanswered(database)
     for feature in features.installed():
         if database_problem is None:
@@ -203,6 +207,7 @@ async def run_survey(
         quarantined=fields.get("quarantined"),
         missing=fields.get("missing_at_least"),
         gone=deletion_fields.get("gone_at_least", 0),
+        gap=gap,
         doubt_s=doubt_s,
         of_features=examination.problems,
         **symptoms,

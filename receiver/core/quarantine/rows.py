@@ -109,8 +109,8 @@ class Quarantine:
 
     def __init__(self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str) -> None:
         self.lane, self.queue_id = lane, queue_id
-        self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-        self._rows = RowReader(lane, self._scope, CALL_S)
+        self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
+        self._rows = RowReader(lane, self.scope, CALL_S)
         self._fetch = self._rows.fetch
         self._denied_until = 0.0
 
@@ -145,7 +145,7 @@ class Quarantine:
 
     async def _write_entry(self, tx: Transaction, refused: RefusedEvent, *, even_if_full: bool) -> str | None:
         """Write the quarantine's row. If it has taken the row of another delivery, return that delivery's id."""
-        row_key = {**self._scope, "delivery_id": refused.delivery_id}
+        row_key = {**self.scope, "delivery_id": refused.delivery_id}
         recorded_event_id, recorded_sha256 = await self._find_conflicting_event(tx, refused)
         refusal_columns = {
             "reason": refused.reason.value,
@@ -157,12 +157,12 @@ class Quarantine:
         if (await tx.execute(quarantine.RECORD_REPEAT, {**row_key, **refusal_columns})).rowcount:
             return None  # the delivery already has an entry with this very event, which is now updated
         reused_id: str | None = None
-        is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
+        is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self.scope))[0][0] >= MAX_EVENTS
         # The delivery can still have a row, with an event of another digest. ADD overwrites that, and needs no
         # room.
         if is_full and await tx.fetch_one(quarantine.READ, row_key) is None:
             # The account may not delete rows, so take over the row of an event that is stored by now.
-            reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
+            reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self.scope)
             if reusable is None:
                 raise QuarantineFull
             (reused_id,) = reusable
@@ -173,14 +173,14 @@ class Quarantine:
 
     async def _write_failure(self, tx: Transaction, refused: RefusedEvent, reused_id: str | None) -> None:
         if reused_id is not None:
-            await tx.execute(failures.REUSE, {**self._scope, "delivery_id": reused_id, "new_id": refused.delivery_id})
+            await tx.execute(failures.REUSE, {**self.scope, "delivery_id": reused_id, "new_id": refused.delivery_id})
         if (failure := refused.failure) is not None:
             texts = {"detail": refused.stored_detail, "message": failure.message, "traceback": failure.traceback}
-            await tx.execute(failures.WRITE, {**self._scope, "delivery_id": refused.delivery_id, **texts})
+            await tx.execute(failures.WRITE, {**self.scope, "delivery_id": refused.delivery_id, **texts})
 
     async def _find_conflicting_event(self, tx: Transaction, refused: RefusedEvent) -> tuple[str | None, str | None]:
         if refused.reason is Outcome.VERSION_CONFLICT:
-            row = await tx.fetch_one(view_sql.LAST_EVENTS, {**self._scope, "task_ids": [refused.task_id]})
+            row = await tx.fetch_one(view_sql.LAST_EVENTS, {**self.scope, "task_ids": [refused.task_id]})
             event_id, sha256 = row or (None, None)
             return event_id, sha256
         if refused.recorded_sha256 is None:
@@ -211,9 +211,13 @@ class Quarantine:
 
     async def discarded_among(self, event_ids: Collection[str], budget_s: float = CALL_S) -> set[str]:
         """Return those of the events that are discarded and not stored."""
-        reader = RowReader(self.lane, self._scope, budget_s)
+        reader = RowReader(self.lane, self.scope, budget_s)
         rows = await reader.fetch_if_migrated(quarantine.DISCARDED_AMONG, ids=list(event_ids))
         return {event_id for (event_id,) in rows}
+
+    async def ever_discarded(self, event_ids: Collection[str]) -> set[str]:
+        """Return those of the events that were discarded, even if they are stored by now."""
+        return {event_id for (event_id,) in await self._fetch(quarantine.EVER_DISCARDED, ids=list(event_ids))}
 
     async def discarded_before(self, before: datetime, most: int) -> AsyncIterator[list[QuarantineEntry]]:
         """Yield the entries that were discarded before a time, the oldest first, in pages of `most`."""
@@ -267,8 +271,12 @@ class Quarantine:
             for delivery_id, state in await self._fetch(quarantine.STATES, ids=list(delivery_ids))
         }
 
+    async def read_event_ids(self, delivery_ids: Collection[str]) -> dict[str, str]:
+        """Map these deliveries to their events. An invalid event may have no id."""
+        return dict(await self._fetch(quarantine.EVENT_IDS, ids=list(delivery_ids)))
+
     async def open_delivery_ids(self, *, budget_s: float = CALL_S) -> set[str]:
-        rows = await RowReader(self.lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
+        rows = await RowReader(self.lane, self.scope, budget_s).fetch(quarantine.OPEN_IDS)
         return {quarantine.QuarantinedIds(*row).delivery_id for row in rows}
 
     async def open_hand_backs(self, delivery_ids: Collection[str]) -> AsyncIterator[tuple[str, Event]]:
@@ -282,9 +290,18 @@ class Quarantine:
                     continue
                 yield delivery_id, event
 
-    async def mark_discarded(self, tx: Transaction, delivery_ids: Collection[str]) -> None:
-        """Mark events as not needed, and withdraw their retry requests. `repair.discards` also tells who waits."""
-        await tx.execute(quarantine.DISCARD, {**self._scope, "ids": list(delivery_ids)})
+    async def mark_discarded(
+        self, tx: Transaction, delivery_ids: Collection[str], require_fence: Callable[[Transaction], None]
+    ) -> None:
+        """Mark events as not needed, and withdraw their retry requests. `repair.discards` also tells who waits.
+
+        The fence must be read, because a failure on half-restored tables is no reason to give a result up.
+        """
+        require_fence(tx)
+        await tx.execute(quarantine.DISCARD, {**self.scope, "ids": list(delivery_ids)})
+
+    async def reopen(self, event_id: str) -> None:
+        await self._execute(quarantine.REOPEN, event_id=event_id)
 
     async def request_retry(self, delivery_ids: Collection[str]) -> None:
         """Ask the workers to try these events once more. Repeating a pending request adds no further try."""
@@ -312,7 +329,7 @@ class Quarantine:
 
         async def work(tx: Transaction) -> bool:
             taken = await tx.execute(
-                quarantine.TAKE_REQUEST, {**self._scope, "delivery_id": delivery_id, "lease_s": lease_s}
+                quarantine.TAKE_REQUEST, {**self.scope, "delivery_id": delivery_id, "lease_s": lease_s}
             )
             await check(tx)
             return bool(taken.rowcount)
@@ -331,7 +348,7 @@ class Quarantine:
         await self._execute(quarantine.SET_DIGEST, delivery_id=delivery_id, event_sha256=sha256)
 
     async def _execute(self, statement: Statement, **parameters: str | list[str]) -> None:
-        await self.lane.run(lambda tx: tx.execute(statement, {**self._scope, **parameters}), budget_s=CALL_S)
+        await self.lane.run(lambda tx: tx.execute(statement, {**self.scope, **parameters}), budget_s=CALL_S)
 
 
 def _entry_from_row(row: Sequence[Any]) -> QuarantineEntry:

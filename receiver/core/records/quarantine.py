@@ -5,6 +5,7 @@ For a conflict, `recorded_event_id` and `recorded_sha256` name the stored event.
     open ──▶ stored       the event has arrived again or was retried, and is now in the inbox
     open ──▶ discarded    by an operator, or because an `exactly_once` task has failed for the last time; a retry can
                           still store it
+    discarded ──▶ open    a restore has undone that retry, and a replay has refused the event
 
 The state is computed. An event counts as stored when the inbox has it with the same digest, so nothing has to be marked
 after it has arrived again and was stored. The receiver's account cannot delete rows. When the table is full, a new
@@ -193,6 +194,7 @@ UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
+EVENT_IDS: Final = sql(f"SELECT delivery_id, event_id {_FROM_SCOPE} AND delivery_id IN ($ids) AND event_id IS NOT NULL")
 SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_WHERE_DELIVERY}")
 """Give a row the digest of the event in the inbox, so that it counts as stored.
 
@@ -208,15 +210,17 @@ DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
     f" AND NOT {_IS_STORED}"
 )
+EVER_DISCARDED: Final = sql(
+    f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
+)
+REOPEN: Final = sql("UPDATE receiver_quarantine SET discarded_at = NULL WHERE $scope AND event_id = $event_id")
 DISCARDED_BEFORE: Final = sql(
     f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at >= $at"
     " AND (discarded_at > $at OR delivery_id > $after)"
     " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
 )
-REMOVE_FOR_EVENTS: Final = sql(
-    "DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL"
-)
-"""Delete the rows of events that pruning deletes from the inbox. Otherwise, they would count as open again."""
+REMOVE_FOR_EVENTS: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids)")
+"""Delete the rows of events that pruning deletes from the inbox. Otherwise, a retry could store them again."""
 LAST_DISCARDED: Final = sql(
     f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at IS NOT NULL"
     " AND (NOT $only_requested OR discarded_at > ADDDATE(UTC_TIMESTAMP(6), 365))"

@@ -3,6 +3,8 @@
 reprocess      runs a function over the stored events
 verify         finds inconsistent rows, and rebuilds views from the inbox
 results        retries or discards results that could not be stored
+redelivery     has Orbit send failed deliveries again
+reports        tells Orbit of results that were stored or given up without a delivery
 discards       discards quarantined events, and tells those that wait for them
 """
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from receiver import features
 from receiver.core.quarantine.rows import CALL_S
+from receiver.core.restore.fence import Fence
 
 if TYPE_CHECKING:
     from receiver.core.quarantine.rows import Quarantine
@@ -16,11 +17,13 @@ if TYPE_CHECKING:
 async def discard_events(quarantine: Quarantine, *delivery_ids: str) -> None:
     """Mark events as not needed, and withdraw their retry requests.
 
-    Raises NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    Raises NotCommitted, also during a restore, and CommitUnconfirmed. Safe to cancel and to repeat.
     """
     if not delivery_ids:
         return
+    fence = await Fence.joined(quarantine.lane, quarantine.scope)
     async with AsyncExitStack() as stack:
         for feature in features.installed():
-            await stack.enter_async_context(feature.discarding(quarantine, delivery_ids))
-        await quarantine.lane.run(partial(quarantine.mark_discarded, delivery_ids=delivery_ids), budget_s=CALL_S)
+            await stack.enter_async_context(feature.discarding(quarantine, delivery_ids, fence))
+        mark = partial(quarantine.mark_discarded, delivery_ids=delivery_ids, require_fence=fence.require)
+        await quarantine.lane.run(mark, budget_s=CALL_S)

@@ -13,5 +13,7 @@ lost_tasks        finds submitted tasks that Orbit has lost, because its own dat
 watch             repeats the check for lost events while a receiver runs
 recovery          what that receiver does before each check, and after a loss
 replay            reads events from Orbit again, and stores those that are missing
-deliveries        reads deliveries and their events from Orbit
+adoption          has Orbit record replayed events that it did not owe this receiver
+gap               finds what the subscription has missed while it was closed
+deliveries        reads and records deliveries and their events in Orbit
 """

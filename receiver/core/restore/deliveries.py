@@ -1,14 +1,21 @@
-"""Read a subscription's deliveries and events from Orbit. All functions raise OrbitError, and are safe to cancel."""
+"""Read and record a subscription's deliveries and events in Orbit.
+
+All functions raise OrbitError, and are safe to cancel.
+"""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
+from orbit.protocol.http.replay import READ_MAX
 from orbit.sdk import DeliveryState, ErrorCode, HTTPError
+from receiver.core.quarantine.refusal import DISCARDED
+from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Sequence
@@ -39,6 +46,7 @@ async def list_tried_deliveries(client: OrbitClient, subscription_id: str) -> li
 
 
 async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: Collection[str]) -> set[str]:
+    """Return the deliveries that an operator has discarded. What a closing has discarded is still to be decided."""
     return await filter_by_state(client, subscription_id, DeliveryState.DISCARDED, among)
 
 
@@ -57,7 +65,56 @@ async def filter_by_state(
         if error.code != ErrorCode.INVALID_ARGUMENT:
             raise
         deliveries = await list_deliveries_in_state(client, subscription_id, state)
-    return {delivery.delivery_id for delivery in deliveries}.intersection(among)
+    return {delivery.delivery_id for delivery in deliveries if not delivery.missed}.intersection(among)
+
+
+async def find_deliveries(
+    client: OrbitClient, subscription_id: str, delivery_ids: Sequence[str]
+) -> list[DeliveryRecord]:
+    list_deliveries = partial(client.list_deliveries, subscription_id, limit=MAX_IDS_PER_REQUEST)
+    pages = [
+        await list_deliveries(ids=delivery_ids[start : start + MAX_IDS_PER_REQUEST])
+        for start in range(0, len(delivery_ids), MAX_IDS_PER_REQUEST)
+    ]
+    return [delivery for page in pages for delivery in page.deliveries]
+
+
+async def find_retried(client: OrbitClient, subscription_id: str, event_ids: Collection[str]) -> set[str]:
+    """Return those events that were stored after a discard. A database that has one as discarded was restored.
+
+    Another acknowledged event can be discarded there with good reason: a replay has refused it, and the operator's
+    release or credential could not tell Orbit of the discard.
+    """
+    ids, retried = list(event_ids), set()
+    list_acknowledged = partial(
+        client.list_deliveries, subscription_id, state=DeliveryState.ACKED, limit=MAX_IDS_PER_REQUEST
+    )
+    try:
+        for start in range(0, len(ids), MAX_IDS_PER_REQUEST):
+            page = await list_acknowledged(event_ids=ids[start : start + MAX_IDS_PER_REQUEST])
+            retried |= {delivery.event_id for delivery in page.deliveries if delivery.cause == DISCARDED}
+    except HTTPError as error:
+        if error.code != ErrorCode.INVALID_ARGUMENT:  # an older node refuses `event_ids`
+            raise
+    return retried.intersection(ids)
+
+
+async def record_events(
+    client: OrbitClient,
+    subscription_id: str,
+    event_ids: Sequence[str],
+    state: DeliveryState,
+    *,
+    cause: str | None = None,
+) -> dict[str, str] | None:
+    """Give these events' deliveries a state. Return the deliveries' ids by event, or None if the node is too old."""
+    delivery_ids: dict[str, str] = {}
+    for start in range(0, len(event_ids), READ_MAX):
+        recording = client.record_events(subscription_id, event_ids[start : start + READ_MAX], state, cause=cause)
+        if (recorded := await none_if_unsupported(recording)) is None:
+            return None
+        delivery_ids |= recorded.delivery_ids
+    return delivery_ids
 
 
 async def list_deliveries_in_state(

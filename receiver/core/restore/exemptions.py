@@ -1,6 +1,7 @@
 """Find the events that need not be stored again: those that are already stored, discarded or pruned.
 
-Such an event is *exempt*: no check reports it as lost, and no replay fetches it.
+Such an event is *exempt*: no check reports it as lost, and no replay fetches it. But a discard only counts unless
+Orbit knows that it is outdated; see `receiver.core.restore.deliveries.find_retried`.
 """
 
 from __future__ import annotations

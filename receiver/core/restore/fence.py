@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
+from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError, NotCommitted
 from orbit.mysql.transaction import Precondition
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
@@ -38,18 +38,17 @@ from receiver.core.records import fence, state
 from receiver.core.records.access import if_migrated
 from receiver.core.records.fence import FenceReading
 from receiver.core.records.state import CALL_TIMEOUT_S
-from receiver.core.restore.fence_state import FenceState
+from receiver.core.restore.fence_state import FenceState, is_restoring
 from receiver.core.setup.admission import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Mapping
     from datetime import datetime
     from typing import Never, NoReturn
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from receiver.core.settings import ConsumeSettings
 
 AFTER_STORING_S: Final = 1.0
 """The fence is raised this long after an event was stored, so that a dump from before that event has a lower one."""
@@ -85,15 +84,37 @@ class Fence:
     - Without a handler, a restore endangers none of the user's rows. Nothing pauses, and only `went_back` is set.
     """
 
-    def __init__(self, settings: ConsumeSettings, halt: Callable[[], NoReturn] | None = None) -> None:
-        self._scope = settings.scope
+    def __init__(
+        self, scope: Mapping[str, str], halt: Callable[[], NoReturn] | None = None, *, has_handler: bool = True
+    ) -> None:
+        self._scope = scope
         self._halt = halt
-        self._can_pause = settings.handler is not None and halt is None
+        self._can_pause = has_handler and halt is None
         # This is None before `resume`, and if the table is missing. The end of a restore replaces the whole object, so
         # the late answer to an earlier query only changes the old one, and cannot begin the pause again.
         self._state: FenceState | None = None
         self._events_stored = asyncio.Event()
         self._warned = False
+
+    @classmethod
+    async def joined(cls, lanes: Lane | LanePool, scope: Mapping[str, str]) -> Fence:
+        """Return the view of a repair, which must not declare a restore over. Raise Refusal if one is under way.
+
+        That shows in a paused row, or in a fence that is missing or lower than the last start has left it.
+        """
+        view = cls(scope)
+        # In this order, because a start raises the fence before it stores its reading.
+        resumed = await lanes.read(view._read_last_resume, budget_s=CALL_TIMEOUT_S)
+        try:
+            reading = await if_migrated(lanes.read(view._read, budget_s=CALL_TIMEOUT_S), or_denied=False)
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            return view
+        if is_restoring(reading, resumed):
+            raise Refusal(_RESTORING_REASON)
+        view._state = None if reading is None else FenceState(reading)
+        return view
 
     @property
     def went_back(self) -> bool:

@@ -27,6 +27,13 @@ shows as lost. This is twice the length of a lease.
 """
 
 
+def is_restoring(reading: FenceReading | None, resumed: FenceReading | None) -> bool:
+    """Whether a process that has seen nothing before can tell that a restore is not over. None is a missing row."""
+    if reading is None:
+        return resumed is not None
+    return reading.paused or (resumed is not None and reading.raised_at < resumed.raised_at)
+
+
 @dataclass(slots=True)
 class FenceState:
     """What a process has seen since the last start or replay that it knows of.

@@ -19,7 +19,7 @@ import msgspec
 from orbit.protocol.http.acknowledged import Checkpoint
 from receiver.core.records import event_sql, state
 from receiver.core.records.access import if_migrated
-from receiver.core.restore.deliveries import events_in_orbit, fetch_events
+from receiver.core.restore.deliveries import events_in_orbit, fetch_events, find_retried
 from receiver.core.restore.exemptions import read_exemptions
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.setup.binding import none_if_unsupported
@@ -103,7 +103,9 @@ class LossCheck:
             return set()
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, event_ids)
-        exempt = exemptions.stored | exemptions.discarded
+        lost = await find_retried(self._client, self._subscription_id, exemptions.discarded)
+        event_ids = [event_id for event_id in event_ids if event_id not in lost]
+        exempt = exemptions.stored | (exemptions.discarded - lost)
         # Only Orbit still knows the time of an absent event, which tells whether it was pruned.
         rest = [event_id for event_id in event_ids if event_id not in exempt] if exemptions.pruned_until else []
         async for event in fetch_events(self._client, self._subscription_id, rest):

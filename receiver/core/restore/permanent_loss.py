@@ -104,6 +104,7 @@ class PermanentLosses:
             entry.event_id: parse_time(entry.occurred_at, "occurred_at")
             for entry in (removed.entries if removed else ())
         }
+        acknowledged = set(occurred_at_of)
         # Events that were already recorded as missing get None for their time, so that their age never excuses them
         # below: a later prune must not hide a loss that is known.
         occurred_at_of |= dict.fromkeys(record.missing)
@@ -111,6 +112,8 @@ class PermanentLosses:
             return record, [], []
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, occurred_at_of)
+        # A discard in this database can be older than the acknowledgement.
+        exemptions = exemptions._replace(discarded=exemptions.discarded - acknowledged)
         absent = [
             event_id
             for event_id, occurred_at in occurred_at_of.items()

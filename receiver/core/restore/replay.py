@@ -8,7 +8,8 @@ Orbit lists events in the order in which it made their deliveries. A handler can
 result creates the row that the next one changes. So with a handler, there is one transaction at a time.
 
 The handler has already seen an acknowledged event, even if a restore has undone its writes. A replay can also ask for
-*earlier* events (`ReplaySource.EARLIER`), from before the subscription was created, which have no delivery.
+events that Orbit does not owe this receiver: *earlier* ones, from before the subscription was created, and those of its
+gap. `receiver.core.restore.adoption` puts these on Orbit's record before they are stored.
 
 `Replay.run` is a pipeline of two coroutines, so that the next events are downloaded while the last ones are stored.
 """
@@ -24,6 +25,7 @@ from itertools import groupby, zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import NotCommitted
@@ -47,9 +49,9 @@ from receiver.core.inbox.store import Store
 from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.core.quarantine.rows import Quarantine, QuarantineFull
 from receiver.core.records.state import why_unusable
-from receiver.core.restore.deliveries import filter_by_state
+from receiver.core.restore.adoption import ADOPTED_SOURCES, RETRY_FOR_S, Adoption
+from receiver.core.restore.deliveries import filter_by_state, find_retried
 from receiver.core.restore.exemptions import read_exemptions
-from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
@@ -65,8 +67,6 @@ if TYPE_CHECKING:
     from receiver.core.setup.admission import Admission
 
 FIRST_READ_SIZE: Final = 64
-RETRY_FOR_S: Final = 30.0
-"""How long a request to Orbit, or the storing of an event, is retried."""
 
 _log: Final = get_logger("receiver.restore.replay")  # users' filters know this name
 
@@ -202,6 +202,9 @@ class Replay:
         self._read_exemptions = partial(read_exemptions, side_lanes, settings.scope, earlier_names)
         self._quarantine = Quarantine(side_lanes, **settings.scope)
         self._read_size = FIRST_READ_SIZE
+        self.adoption = Adoption(client, settings.subscription_id)
+        self._retried: set[str] = set()
+        """The events whose discard in this database is outdated."""
         self.counts = ReplayCounts()
 
     async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
@@ -209,6 +212,8 @@ class Replay:
         try:
             page = await patiently(list_replay, RETRY_FOR_S)
         except HTTPError as error:
+            if selection.source is ReplaySource.GAP and error.code == ErrorCode.INVALID_ARGUMENT:
+                raise ReplayRefused("the node at ORBIT_URL is too old for --gap; upgrade it, or use --since") from None
             if error.code != ErrorCode.NOT_FOUND:
                 raise
             await self._client.get_subscription(self._subscription_id)  # raises if that is what does not exist
@@ -243,13 +248,14 @@ class Replay:
         async def fetch() -> None:
             page = first
             while True:
-                missing = await self._find_missing(page.entries)
+                entries, is_last = self.adoption.not_yet_replayed(selection.source, page.entries)
+                missing = await self._find_missing(entries, selection.source, dry_run=dry_run)
                 progress(page.examined if dry_run else max(0, page.examined - len(missing)))
                 while missing and not dry_run:  # an answer of Orbit may only have room for the first few
                     texts = await self._fetch_texts(missing)
                     await prefetched.put(list(zip(missing, texts, strict=False)))
                     missing = missing[len(texts) :]
-                if page.next is UNSET:
+                if is_last or page.next is UNSET:
                     break
                 page = await self.page(selection, page.next)
             await prefetched.put(None)
@@ -272,38 +278,35 @@ class Replay:
             if held:
                 _log.error("replayed tasks wait for a person", count=held, command="receiver status")
 
-    async def note_earlier(self, selection: ReplaySelection) -> bool:
-        """Have Orbit record the stored events from before the subscription as acknowledged.
-
-        The check for lost events only knows acknowledged ones, so it would otherwise not notice if a restore lost
-        these. Call this after the replay, because Orbit then lists these events as the subscription's own, and no
-        longer as earlier ones. Return false if Orbit is too old for this.
-        """
-        after = None
-        while True:
-            page = await self.page(selection, after)
-            stored = (await self._read_exemptions([entry.event_id for entry in page.entries])).stored
-            event_ids = [entry.event_id for entry in page.entries if entry.event_id in stored]
-            for start in range(0, len(event_ids), READ_MAX):
-                note = partial(self._client.note_replayed, self._subscription_id, event_ids[start : start + READ_MAX])
-                if await none_if_unsupported(patiently(note, RETRY_FOR_S)) is None:
-                    return False
-            if page.next is UNSET:
-                return True
-            after = page.next
-
-    async def _find_missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
+    async def _find_missing(
+        self, entries: list[ReplayEntry], source: ReplaySource, *, dry_run: bool
+    ) -> list[ReplayEntry]:
+        """Count the entries, and return those to store. Unless it is a dry run, each then has a delivery."""
         exemptions = await self._read_exemptions([entry.event_id for entry in entries])
-        missing = []
+        self._retried |= await patiently(
+            partial(find_retried, self._client, self._subscription_id, exemptions.discarded), RETRY_FOR_S
+        )
+        if source is ReplaySource.GAP:
+            # A time does not show that a missed event was ever stored. The store refuses it, and an operator decides.
+            exemptions = exemptions._replace(pruned_until=None)
+        missing, owed = [], []
         for entry in entries:
-            if reason := exemptions.reason_for(entry.event_id, parse_time(entry.occurred_at, "occurred_at")):
+            reason = exemptions.reason_for(entry.event_id, parse_time(entry.occurred_at, "occurred_at"))
+            if reason is None or entry.event_id in self._retried:
+                missing.append(entry)
+            else:
                 # Each reason is also the name of a counter.
                 setattr(self.counts, reason, getattr(self.counts, reason) + 1)
-            else:
-                missing.append(entry)
+            # No operator has discarded an event of the gap in Orbit, so a discard here is still to be finished there.
+            if reason in {None, "duplicate"} or source is ReplaySource.GAP:
+                owed.append(entry)
         self.counts.listed += len(entries)
         self.counts.missing += len(missing)
-        return missing
+        if dry_run or source not in ADOPTED_SOURCES:
+            return missing
+        delivery_ids = await self.adoption.adopt(owed)
+        await self.adoption.acknowledge([entry.event_id for entry in owed if entry.event_id in exemptions.stored])
+        return [replace(entry, delivery_id=delivery_ids.get(entry.event_id, entry.delivery_id)) for entry in missing]
 
     async def _fetch_texts(self, entries: list[ReplayEntry]) -> list[str | None]:
         """Return the texts of as many of the first entries as fit into one answer.
@@ -343,10 +346,14 @@ class Replay:
             remaining = wave
             while remaining:
                 remaining = await self._store_events(remaining)
+        if source in ADOPTED_SOURCES:
+            await self.adoption.acknowledge([listed.entry.event_id for listed in events])
 
     async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
         if source is ReplaySource.ACKNOWLEDGED:
             return {entry.event_id for entry in entries}
+        if source in ADOPTED_SOURCES:
+            return set()
         event_of_delivery = {entry.delivery_id: entry.event_id for entry in entries if entry.delivery_id is not UNSET}
         find_acked = partial(
             filter_by_state, self._client, self._subscription_id, DeliveryState.ACKED, event_of_delivery
@@ -384,9 +391,12 @@ class Replay:
             entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error
         )
         self.counts.refused += 1
+        self.adoption.refused.add(entry.event_id)
         kept = True
         try:
             await self._quarantine.keep(refused)
+            if entry.event_id in self._retried:
+                await self._quarantine.reopen(entry.event_id)
         except (QuarantineFull, NotCommitted):
             kept = False  # Orbit still has it, and the next replay finds it
         _log.error(
@@ -403,7 +413,7 @@ def _order_versions(events: list[_ListedEvent]) -> list[_ListedEvent]:
     """Keep the order of the list, but let the events of one task take their places in the order of their versions.
 
     Orbit can list a task's version 2 before its version 1, if version 1 occurred before the subscription was created
-    and was only recorded later; see `Replay.note_earlier`.
+    and was only recorded later; see `Adoption`.
     """
     of_task: defaultdict[str, deque[_ListedEvent]] = defaultdict(deque)
     for listed in sorted(events, key=lambda listed: listed.event.task_version):

@@ -61,7 +61,7 @@ class LossWatch:
     ) -> None:
         self._on_loss = on_loss
         self._on_complete = on_complete
-        self._embedded = embedded
+        self.every_s = EMBEDDED_EVERY_S if embedded else EVERY_S
         self._before = before
         self._check = check
         self._lanes = lanes
@@ -110,7 +110,7 @@ class LossWatch:
             self._first_check_done.set()
             self._may_start.set()
             with idle():
-                await asyncio.sleep(EMBEDDED_EVERY_S if self._embedded else EVERY_S)
+                await asyncio.sleep(self.every_s)
 
     async def _run_round(self) -> None:
         if self._before is not None:

@@ -24,6 +24,7 @@ from receiver.core.records.access import RowReader, retry_transient
 from receiver.core.records.body import BodyState, classify_body, without_result
 from receiver.core.records.queries import SIZES
 from receiver.core.repair import RepairRefused
+from receiver.core.restore.fence import Fence
 from receiver.core.retention.dependencies import Dependencies
 from receiver.core.retention.failures import remove_orphaned_failures
 from receiver.core.retention.removal import split_into_batches
@@ -80,6 +81,7 @@ class Pruner:
         self._state_lane = Lane(state_dsn or dsn, _TIMES, name="receiver-prune-state")
         self._has_state = False
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
+        self._fence = Fence(self._scope)
         self._rows = RowReader(self._lane, self._scope, _TIMES.statement_s, _TRIES)
         self._dependencies = Dependencies(self._state_lane, queue_id)
         self._progress = progress
@@ -133,6 +135,8 @@ class Pruner:
         # Pruning also works without these two tables.
         self._has_quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
         self._has_state = await retry_transient(partial(state.why_unusable, self._state_lane), _TRIES) is None
+        if not dry_run:
+            self._fence = await retry_transient(partial(Fence.joined, self._state_lane, self._scope), _TRIES)
         while True:
             in_this_pass = PruneCounts()
             async for event_ids in self._old_event_batches(before, (), whole_tasks=True):
@@ -158,6 +162,7 @@ class Pruner:
                 note = partial(state.advance_pruned_until, scope=self._scope, until=newest)
                 await self._state_lane.run(note, budget_s=_TIMES.statement_s)
             await delete_rows(tx, self._scope, removal, has_quarantine=self._has_quarantine)
+            await self._state_lane.read(self._fence.check, budget_s=_TIMES.statement_s)
         return PruneCounts(events=len(removal.events), saved_bytes=0, views=len(removal.views))
 
     async def _old_event_batches(

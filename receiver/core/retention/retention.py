@@ -27,6 +27,7 @@ from receiver.core.records import state
 from receiver.core.records.access import RowReader
 from receiver.core.records.outbox import pruning as outbox
 from receiver.core.repair import RepairRefused
+from receiver.core.restore.gap import read_gap
 from receiver.core.restore.loss import LossCheck
 from receiver.core.retention.cleaner import load_cleaners
 from receiver.core.retention.common import run_paced
@@ -121,6 +122,11 @@ class RetentionJob:
         orbit_now = parse_time((await self.client.get_removal(self._queue_id)).now, "now")
         if await self._loss_check.find_missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
+        gap = await read_gap(self.client, self.lanes, self.settings.scope, self.settings.subscription_id)
+        if gap is not None and gap.can_be_fetched:
+            raise RepairRefused(
+                "a closed subscription has missed results, and a replay needs them; run: receiver status"
+            )
         # Each side measures the periods by its own clock, so `cutoffs` is for the receiver's tables, and `request` for
         # Orbit.
         now = await self._rows.now()

@@ -81,7 +81,7 @@ class Admission:
             "earlier_names": lambda: self.earlier_names,
         }
 
-    async def prepare(self, lane: Lane, subscription: Subscription, binding: Binding | None) -> None:
+    async def prepare(self, lane: Lane, subscription: Subscription | None, binding: Binding | None) -> None:
         """Read what does not change without a restart. Raises NotCommitted. Safe to cancel."""
         self._binding = binding
         self._has_state = await state.why_unusable(lane) is None
@@ -95,7 +95,7 @@ class Admission:
         """
         is_bound_database, has_id = True, False
         if self._binding is not None:
-            database = await identify_database(transaction, self._settings)
+            database = await identify_database(transaction, self._settings.scope)
             is_bound_database, has_id = database.matches(self._binding), database.database_id is not None
         # `check_server` notices a server that has come back without our tables. Run it also for a database that has no
         # id: this may be our own, which is empty until a backup is loaded.

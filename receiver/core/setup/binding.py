@@ -31,7 +31,7 @@ from receiver.core.setup import names, senders
 from receiver.core.setup.startup import MIGRATE_ADVICE
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -105,12 +105,12 @@ def find_mismatch(
     return None
 
 
-async def identify_database(transaction: Transaction, settings: Settings) -> DatabaseIdentity:
+async def identify_database(transaction: Transaction, scope: Mapping[str, str]) -> DatabaseIdentity:
     ((location,),) = await transaction.fetch(_LOCATION)
     if unusable := await state.find_obstacle(transaction):
         return DatabaseIdentity(location, unusable=unusable)
-    database_id = await state.read(transaction, settings.scope, state.DATABASE_ID)
-    handler = await state.read(transaction, settings.scope, HANDLER_NOTE) == "true"
+    database_id = await state.read(transaction, scope, state.DATABASE_ID)
+    handler = await state.read(transaction, scope, HANDLER_NOTE) == "true"
     return DatabaseIdentity(
         location, database_id, handler, embedded=await state.read_embedded_queue(transaction) is not None
     )
@@ -118,7 +118,7 @@ async def identify_database(transaction: Transaction, settings: Settings) -> Dat
 
 async def read_database_identity(lane: Lane | LanePool, settings: Settings) -> DatabaseIdentity:
     """Call `identify_database` in a transaction of its own. Raises NotCommitted."""
-    return await lane.read(lambda tx: identify_database(tx, settings), budget_s=state.CALL_TIMEOUT_S)
+    return await lane.read(lambda tx: identify_database(tx, settings.scope), budget_s=state.CALL_TIMEOUT_S)
 
 
 async def check_binding(
@@ -160,13 +160,13 @@ async def bind(
         # its record must stay. So False becomes None, which leaves the record alone. Only `rebind` removes it.
         database_id = await _store_identity(lane, settings, proposed, handler=handler or None)
     request = _bind_request(settings, database_id, database.location)
-    if request.binding() != bound:
-        bound = _binding_of(await none_if_unsupported(client.bind_subscription(settings.subscription_id, request)))
-        # Orbit answers with the binding that it now has, which is another receiver's if that was quicker.
-        _require_match(bound, database._replace(database_id=database_id), settings)
-        if bound is None:
-            _log.warning("no binding", reason=NODE_CANNOT_BIND, effect=NO_BINDING_EFFECT, todo="upgrade Orbit")
-    await _store_names(lane, settings, subscription)
+    # Also for an unchanged binding, because Orbit then adds the history of the receiver's closed subscriptions.
+    after = await none_if_unsupported(client.bind_subscription(settings.subscription_id, request))
+    # Orbit answers with the binding that it now has, which is another receiver's if that was quicker.
+    _require_match(_binding_of(after), database._replace(database_id=database_id), settings)
+    if after is None:
+        _log.warning("no binding", reason=NODE_CANNOT_BIND, effect=NO_BINDING_EFFECT, todo="upgrade Orbit")
+    await _store_names(lane, settings, after or subscription)
     return request.binding()
 
 

@@ -18,6 +18,7 @@ from receiver.core.inbox import statements as sql
 from receiver.core.inbox.outcome import EventRefused
 from receiver.core.inbox.record import record_of
 from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.event_sql import SELECT_SCOPES
 from receiver.core.setup.startup import DatabaseRefused, check_at_start, check_essentials
 
@@ -44,11 +45,14 @@ class _NoFreeRow(Exception):
 
 
 class Probe:
-    """The tests for one consumer of one queue. It takes the arguments of a `Store`, and allows one call at a time."""
+    """The tests for one consumer of one queue. It takes the arguments of a `Store`, and allows one call at a time.
+
+    Only `is_outage_over` can store a real event, and needs the argument `admit` for that.
+    """
 
     def __init__(self, lane: Lane, **for_store: Any) -> None:
         self.lane = lane
-        self.store = Store(lane, **for_store)
+        self.store = (Store if "admit" in for_store else UncheckedStore)(lane, **for_store)
         self._proof_row: dict[str, str] | None = None
 
     def checks(self) -> Mapping[str, Callable[[], Awaitable[object]]]:

@@ -3,7 +3,7 @@
 All processes with one name share one subscription, and a receiver with another name gets its own copy of the results.
 
 Until its first start has made a binding, a receiver's name is only known from the idempotency key with which the
-subscription was created. Closing a subscription frees that key, so the name can subscribe again.
+subscription was created. A receiver keeps its subscription for life: if that was closed, subscribing reopens it.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from orbit.protocol.http.tasks import ReceiverIdentity
 from orbit.sdk import (
     RESULT_EVENT_TYPES,
     CreateSubscription,
@@ -28,22 +29,24 @@ from orbit.sdk import (
 if TYPE_CHECKING:
     from orbit.sdk import Subscription
     from receiver.core.settings import ConsumeSettings, Settings
+    from receiver.core.setup.binding import DatabaseIdentity
 
 _LEGACY_WINDOW: Final = 64
 """The window with which release 0.1.0 created its subscriptions."""
 _KEY_PREFIX: Final = "receiver."
 
 
-async def subscribe(settings: Settings) -> Subscription:
+async def subscribe(settings: Settings, database: DatabaseIdentity | None = None) -> Subscription:
     """Create the receiver's subscription, or return the one that an earlier call created.
 
+    With `database`, a closed subscription of this name and database is reopened, unless the node is too old for that.
     Safe to repeat, also after a cancellation. Raises OrbitError.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
-        return await _subscribe(settings, client)
+        return await _subscribe(settings, client, database)
 
 
-async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
+async def _subscribe(settings: Settings, client: OrbitClient, database: DatabaseIdentity | None = None) -> Subscription:
     queue_id = settings.credentials.queue_id
     # If a subscription was already created with this idempotency key, Orbit returns it instead of creating another. So
     # the key's form must never change. If an operator has changed the window since, that causes no conflict, and the
@@ -56,6 +59,15 @@ async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
         # would create a second subscription, without the results that wait in the first.
         if subscription.earlier_names and subscription.binding and subscription.binding.name == settings.consumer_name:
             return subscription
+    if database is not None:
+        receiver = ReceiverIdentity(
+            name=settings.consumer_name, location=database.location, database_id=database.database_id or UNSET
+        )
+        try:
+            return await client.create_subscription(key, replace(request, receiver=receiver))
+        except HTTPError as error:
+            if error.code not in {"INVALID_ARGUMENT", "IDEMPOTENCY_CONFLICT"}:  # an older node refuses `receiver`
+                raise
     try:
         return await client.create_subscription(key, request)
     except HTTPError as error:
@@ -71,6 +83,16 @@ async def list_other_receivers(settings: Settings) -> list[str]:
     async with OrbitClient(settings.url, settings.credentials) as client:
         names = _receiver_names(await _list_visible_subscriptions(client), settings.credentials.queue_id)
     return sorted(set(names.values()) - {settings.consumer_name})
+
+
+async def find_first_closed(settings: Settings, current: Subscription) -> Subscription | None:
+    """Return the oldest closed subscription of the receiver's name, if `current` is new. Raises OrbitError."""
+    if current.binding:
+        return None
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        subscriptions = (await _list_visible_subscriptions(client)).subscriptions
+    bound = (found for found in subscriptions if found.binding and found.binding.name == settings.consumer_name)
+    return next((found for found in bound if found.closed), None)
 
 
 async def _list_visible_subscriptions(client: OrbitClient) -> SubscriptionPage:

@@ -38,7 +38,7 @@ class Instance:
     def __init__(self, receiver, variables, halt=None):
         self.settings = load_consume_settings(variables)
         self.lane = receiver.lane(times=PATIENT)
-        self.fence = fence.Fence(self.settings, halt)
+        self.fence = fence.Fence(self.settings.scope, halt)
         self._admission = Admission(self.settings, self.fence.require)
         handler = self.settings.handler and Handler(self._credit)
         self._store = Store(receiver.lane(times=PATIENT), **self._admission.for_store | {"on_result": handler})

@@ -3,7 +3,7 @@
 import asyncio
 
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.chaos import look, shop
 from tests.support.chaos.checker import violations
 from tests.support.chaos.history import History
@@ -22,7 +22,7 @@ async def test_a_missing_a_doubled_and_a_stray_row_are_each_found(receiver, plat
             )
 
     await asyncio.to_thread(shop.create_tables, receiver.dsns.admin)
-    store = Store(receiver.lane(), consumer_name=look.NAME, queue_id=QUEUE, on_result=Handler(careless))
+    store = UncheckedStore(receiver.lane(), consumer_name=look.NAME, queue_id=QUEUE, on_result=Handler(careless))
     for event in (right, missing, doubled):
         await store.apply(event)
 

@@ -11,7 +11,7 @@ from receiver import Router
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.calls import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.database.admin import session
 from tests.support.database.lanes import PATIENT
 from tests.support.receiver.fixtures.database import NAME
@@ -34,7 +34,7 @@ ROW = 1
 
 class Side:
     def __init__(self, lane, on_result, results):
-        self._store = Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=on_result)
+        self._store = UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=on_result)
         self._results = results
 
     async def store(self, *results):

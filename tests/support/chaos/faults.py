@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType, SimpleNamespace
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import pymysql
@@ -187,7 +187,7 @@ async def _declare_restore_over(world: World) -> None:
     """Do what a replay does first, and leave the missing events to the receivers."""
     async with Lane(world.receiver_dsn, PATIENT, name="operator") as lane:
         scope = {"consumer_name": look.NAME, "queue_id": world.queue_id}
-        await Fence(SimpleNamespace(scope=scope, handler=None)).resume(lane)
+        await Fence(scope, has_handler=False).resume(lane)
 
 
 async def of_platform(cause: Cause, world: World, planned: Planned) -> None:

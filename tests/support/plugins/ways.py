@@ -14,7 +14,7 @@ from orbit.mysql.lane import Lane
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.calls import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.testing import QUEUE_ID, apply, make_event
 from tests.support.database.lanes import PATIENT
@@ -138,7 +138,7 @@ class Receiver(Way):
     async def _store(self, lane, group):
         # The queue would form the groups by the handler's speed, which depends on the machine's load.
         handler = Handler(self._handler({event.event_id: call for event, call in group}))
-        store = Store(lane, consumer_name="plugins", queue_id=QUEUE_ID, on_result=handler)
+        store = UncheckedStore(lane, consumer_name="plugins", queue_id=QUEUE_ID, on_result=handler)
         deadline = _loop.time() + DEADLINE_S
         try:
             verdicts = await store.apply_batch([event for event, _ in group], deadline, HandlerCalls(handler, deadline))

@@ -10,7 +10,8 @@ from receiver.core.consume.path import MAX_IN_FLIGHT, MAX_IN_FLIGHT_UNBATCHED
 from receiver.core.consume.services import _pause_in_outages
 from receiver.core.inbox.outcome import EventRefused
 from receiver.core.inbox.queue import InboxQueue
-from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.core.inbox.store import STORE_TIMEOUT_S
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.observe.tally import Tally
 from tests.support.simulation.handler import Functions
 from tests.support.simulation.lanes import Lanes
@@ -41,7 +42,7 @@ class Process:
         self._handling = []
         self._lanes = Lanes(database, name)
         on_result = Functions(self._history) if functions else None
-        self._store = Store(self._lanes, consumer_name="simulated", queue_id=QUEUE, on_result=on_result)
+        self._store = UncheckedStore(self._lanes, consumer_name="simulated", queue_id=QUEUE, on_result=on_result)
         self._queue = InboxQueue(
             self._store,
             scenario.transactions,

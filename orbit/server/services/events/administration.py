@@ -9,6 +9,7 @@ import hashlib
 from typing import TYPE_CHECKING, Any
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http import tasks as http_tasks
@@ -17,6 +18,7 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time
 from orbit.server.decide import delivery as decide
 from orbit.server.records import deliveries as sql
+from orbit.server.records.gaps import DISCARD_ACTION, find_missed
 from orbit.server.services import audit
 from orbit.server.services.access import not_found, reach
 from orbit.server.services.caller import Caller
@@ -73,9 +75,10 @@ async def discard(platform: Platform, caller: Caller, delivery_id: str) -> http_
         number = (await _reachable(tx, caller, delivery_id))[0]
         (row,) = await tx.fetch(sql.LOCK, {"delivery_nos": [number]})
         _, facts = sql.facts_of(row)
-        if decide.discard(facts):
+        # A missed delivery is already DISCARDED, but only the audit keeps it out of the subscription's gap.
+        if decide.discard(facts) or (facts.state is DeliveryState.DISCARDED and await find_missed(tx, [delivery_id])):
             await tx.execute(sql.DISCARD, {"delivery_nos": [number]})
-            await audit.note(tx, caller, "deliveries.discard", delivery_id, {"attempts": facts.attempts})
+            await audit.note(tx, caller, DISCARD_ACTION, delivery_id, {"attempts": facts.attempts})
         return await _reachable(tx, caller, delivery_id)
 
     delivery = _shown(await platform.write(work))
@@ -102,17 +105,18 @@ async def list_page(
     *,
     state: DeliveryState | None = None,
     ids: list[str] | None = None,
+    event_ids: list[str] | None = None,
 ) -> http_tasks.DeliveryPage:
     """Return one page of a subscription's deliveries, oldest first, in one state or in any.
 
-    With `ids`, the page only has deliveries with these ids. `after` is the `next` of the previous page. It stays valid
-    if the deliveries of that page change their state.
+    With `ids`, the page only has deliveries with these ids, and with `event_ids` only those of these events. `after` is
+    the `next` of the previous page. It stays valid if the deliveries of that page change their state.
 
     The caller's permission was already checked. Raises ApiError NOT_FOUND or PERMISSION_DENIED, and InvalidValue for an
     invalid `after`. Safe to cancel.
     """
 
-    async def work(tx: Transaction) -> list[tuple[Any, ...]]:
+    async def read_rows(tx: Transaction) -> list[tuple[Any, ...]]:
         await load(tx, caller, subscription_id)
         start = 0
         if after is not None:
@@ -122,13 +126,22 @@ async def list_page(
                 raise InvalidValue("after", "must be the next of a page of this subscription")
             start = found[0]
         wanted: dict[str, Any] = {"subscription_id": subscription_id, "after": start, "page": limit + 1}
-        if ids is None:
-            return await tx.fetch(sql.page(state), wanted)
         states = [member.value for member in DeliveryState if state in {None, member}]
-        return await tx.fetch(sql.AMONG, {**wanted, "delivery_ids": ids, "states": states})
+        if ids is not None:
+            return await tx.fetch(sql.AMONG, {**wanted, "delivery_ids": ids, "states": states})
+        if event_ids is not None:
+            return await tx.fetch(sql.OF_EVENTS, {**wanted, "event_ids": event_ids, "states": states})
+        return await tx.fetch(sql.page(state), wanted)
 
-    rows = await platform.read(work)
-    deliveries, more = page_of([_shown(row) for row in rows], limit, lambda delivery: delivery.delivery_id)
+    async def work(tx: Transaction) -> list[http_tasks.DeliveryRecord]:
+        found = [_shown(row) for row in await read_rows(tx)]
+        discarded = [delivery.delivery_id for delivery in found if delivery.state is DeliveryState.DISCARDED]
+        missed = await find_missed(tx, discarded)
+        return [replace(delivery, missed=True) if delivery.delivery_id in missed else delivery for delivery in found]
+
+    if ids is not None and event_ids is not None:
+        raise InvalidValue("event_ids", "must not be given together with ids")
+    deliveries, more = page_of(await platform.read(work), limit, lambda delivery: delivery.delivery_id)
     return http_tasks.DeliveryPage(deliveries=deliveries, next=more)
 
 

@@ -28,6 +28,8 @@ from orbit.server.decide import delivery as decide
 from orbit.server.decide.claim import ANY_ROOM, RetryRoom, retries_allowed, within
 from orbit.server.decide.delivery import Decision, Delayed, Facts, Phase, Step
 from orbit.server.records import deliveries as sql
+from orbit.server.records import recording
+from orbit.server.records.ledger import INSERT_RECORDED
 from orbit.server.services.caller import Caller
 from orbit.server.services.events.subscriptions import load_open
 from orbit.server.wake import subscription_key, window_key
@@ -361,12 +363,20 @@ async def _settle(
             now = next(iter(deliveries.values())).now
             # Together, because each delivery of a release can have another delay.
             await tx.together(*(_change(step, chosen, now) for step, chosen in ruling.changed.items()))
+            await _renumber_discarded(tx, deliveries.values(), ruling.changed.get(Step.ACKNOWLEDGE, ()))
             # There is an available delivery, or a free place in the window, for any consumer of the subscription.
             available = Step.GIVE_BACK in ruling.changed or Step.SPEND in ruling.changed
             platform.wake.after(tx, [(subscription_key if available else window_key)(subscription_id)])
         return Verdicts(verdicts=ruling.verdicts)
 
     return await platform.write(work)
+
+
+async def _renumber_discarded(tx: Transaction, before: Iterable[Facts], acknowledged: Sequence[int]) -> None:
+    """Let checkpoints see the deliveries that a slow consumer has acknowledged after their discard."""
+    discarded = {facts.delivery_no for facts in before if facts.state is DeliveryState.DISCARDED}
+    if rows := await recording.take_out(tx, sorted(discarded.intersection(acknowledged))):
+        await tx.execute(INSERT_RECORDED.of([row | {"created_at": row["acked_at"]} for row in rows]))
 
 
 def _change(step: Step | Delayed, numbers: Sequence[int], now: datetime) -> BoundStatement:

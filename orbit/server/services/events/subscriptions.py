@@ -19,6 +19,7 @@ from orbit.server.records import subscriptions as sql
 from orbit.server.records.subscriptions import SubscriptionRow
 from orbit.server.services import audit
 from orbit.server.services.access import check_queue, not_found, reach
+from orbit.server.services.events import gaps
 from orbit.server.services.operations import Operation, known, once
 from orbit.server.wake import subscription_key
 
@@ -30,15 +31,21 @@ if TYPE_CHECKING:
     from orbit.server.services.caller import Caller
 
 CREATE: Final = "subscriptions.create"
-CLOSED: Final = "the subscription is closed for good; create a new one"
+CLOSED: Final = "the subscription is closed; subscribe again"
 
 
 async def create(
-    platform: Platform, caller: Caller, operation_key: str, request: CreateSubscription, defaulted: Collection[str] = ()
+    platform: Platform,
+    caller: Caller,
+    operation_key: str,
+    request: CreateSubscription,
+    defaulted: Collection[str] = (),
+    *,
+    closed_id: str | None = None,
 ) -> tuple[Subscription, bool]:
     """Create a subscription, once for each operation key. Return it, and whether this call created it.
 
-    `defaulted` are the members that the program may have omitted.
+    `defaulted` are the members that the program may have omitted. With `closed_id`, reopen that subscription instead.
 
     The caller's permission was already checked. Raises InvalidValue, ApiError (NOT_FOUND, PERMISSION_DENIED,
     IDEMPOTENCY_CONFLICT, RESOURCE_EXHAUSTED) and the errors of `operations.once`. After a cancellation, the next call
@@ -48,7 +55,12 @@ async def create(
         raise InvalidValue("event_types", "must not have the same type twice")
     await check_queue(platform, caller, request.queue_id)
     types = [event_type for event_type in EventType if event_type in request.event_types]
-    subscription_id = new_id()
+    settings: dict[str, str | int] = {
+        "event_types": " ".join(types),
+        "window_size": request.window,
+        "attempt_budget": request.attempt_budget,
+    }
+    subscription_id = closed_id or new_id()
     operation = Operation(
         caller=caller,
         kind=CREATE,
@@ -76,23 +88,13 @@ async def create(
         ((count,),) = await tx.fetch(sql.COUNT, {"namespace_id": caller.namespace_id})
         if count >= limit:
             raise _too_many(limit)
-        await tx.execute(
-            sql.INSERT,
-            {
-                "subscription_id": subscription_id,
-                "namespace_id": caller.namespace_id,
-                "application_id": caller.application_id,
-                "queue_id": request.queue_id,
-                "event_types": " ".join(types),
-                "enabled": True,
-                "window_size": request.window,
-                "attempt_budget": request.attempt_budget,
-                "created_at": now,
-                "updated_at": now,
-                "binding": None,
-                "earlier_names": None,
-            },
-        )
+        if closed_id is None:
+            owner = {"namespace_id": caller.namespace_id, "application_id": caller.application_id}
+            row = {"subscription_id": subscription_id, **owner, "queue_id": request.queue_id, **settings}
+            initial = {"enabled": True, "created_at": now, "updated_at": now, "binding": None, "earlier_names": None}
+            await tx.execute(sql.INSERT, row | initial)
+        elif (closed := await load(tx, caller, closed_id, lock=True)).closed:
+            await gaps.reopen(tx, caller, closed, settings, platform.limits.transaction_s)
         await tx.execute(queues.COUNT_SUBSCRIPTION, {"id": request.queue_id})
 
     outcome = await once(platform, operation, work)
@@ -110,10 +112,9 @@ async def list_subscriptions(platform: Platform, caller: Caller) -> Subscription
     owner = {"namespace_id": caller.namespace_id, "application_id": caller.application_id}
 
     async def work(tx: Transaction) -> SubscriptionPage:
-        rows = await tx.fetch_whole(sql.LIST, {**owner, "queue_id": caller.queue_id})
+        found = await gaps.read_own(tx, caller)
         # Second, because a receipt commits with its subscription. It is only removed when that is closed.
         keys = {row[0]: row[1] for row in await tx.fetch_whole(sql.KEYS, {**owner, "kind": CREATE})}
-        found = sorted(map(sql.row_of, rows), key=lambda row: (row.created_at, row.subscription_id))
         ids = [row.subscription_id for row in found]
         return SubscriptionPage(
             subscriptions=[shown(row) for row in found],
@@ -163,16 +164,19 @@ async def bind(
 ) -> Subscription:
     """Bind a subscription, with `force` also one that has another receiver. Return it with the binding that holds.
 
-    Safe to repeat, also after a cancellation. Raises what `set_enabled` raises.
+    It then continues the closed subscriptions of that receiver; see `decide.gap`. Safe to repeat, also after a
+    cancellation. Raises what `set_enabled` raises.
     """
 
     async def work(tx: Transaction) -> SubscriptionRow:
         row = await load_open(tx, caller, subscription_id, lock=True)
-        if row.binding == wanted or not (force or may_bind(row.binding, wanted)):
+        if not (force or may_bind(row.binding, wanted)):
             return row
-        await tx.execute(sql.SET_BINDING, {"id": subscription_id, "binding": msgspec.json.encode(wanted).decode()})
+        if row.binding != wanted:
+            await tx.execute(sql.SET_BINDING, {"id": subscription_id, "binding": msgspec.json.encode(wanted).decode()})
         if (earlier := earlier_names(row.earlier_names, row.binding, wanted)) != row.earlier_names:
             await tx.execute(sql.SET_EARLIER_NAMES, {"id": subscription_id, "earlier_names": " ".join(earlier)})
+        await gaps.continue_closed(tx, caller, await load(tx, caller, subscription_id))
         return await load(tx, caller, subscription_id)
 
     return shown(await platform.write(work))

@@ -4,17 +4,29 @@ from __future__ import annotations
 
 from typing import Final
 
+from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.permissions import Permission
-from orbit.protocol.http.replay import EventTexts, ReadEvents, RemovedEvents, Replayed, ReplayPage, ReplaySource
+from orbit.protocol.http.replay import (
+    EndGap,
+    EventTexts,
+    ReadEvents,
+    RecordedEvents,
+    RecordEvents,
+    RemovedEvents,
+    Replayed,
+    ReplayPage,
+    ReplaySource,
+)
+from orbit.protocol.http.tasks import Subscription
 from orbit.protocol.json.values import parse_id, parse_time
-from orbit.server.services.events import replay
+from orbit.server.services.events import closing, recording, replay
 from orbit.server.web.http.endpoint import Endpoint, Query
 
 _QUERY: Final = (
     Query.choice(
         "source",
         ReplaySource,
-        "Acknowledged events (the default), all since the subscription, or with tasks:read earlier ones.",
+        "Acknowledged events (the default), all since the subscription, its gap, or with tasks:read earlier ones.",
     ),
     Query(
         name="since",
@@ -59,9 +71,31 @@ REPLAY: Final = (
         name="noteReplayed",
         summary="Record events from before the subscription as acknowledged. This also needs tasks:read.",
         permission=Permission.EVENTS_CONSUME,
-        handler=lambda call: replay.note_replayed(call.platform, call.caller, call.id, call.request.event_ids),
+        handler=lambda call: recording.note_replayed(call.platform, call.caller, call.id, call.request.event_ids),
         request=ReadEvents,
         response=Replayed,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/subscriptions/{subscription_id}/events/record",
+        name="recordEvents",
+        summary="Record without a lease that events are owed, stored or given up.",
+        description="The SDK's `record_events` describes the states. DISCARDED also needs events:manage.",
+        permission=Permission.EVENTS_CONSUME,
+        handler=lambda call: recording.record(call.platform, call.caller, call.id, call.request),
+        request=RecordEvents,
+        response=RecordedEvents,
+        errors=frozenset({ErrorCode.STATE_CONFLICT}),
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/subscriptions/{subscription_id}/gap/end",
+        name="endGap",
+        summary="Stop listing the events that the subscription has missed while it was closed.",
+        permission=Permission.EVENTS_CONSUME,
+        handler=lambda call: closing.end_gap(call.platform, call.caller, call.id, call.request.number),
+        request=EndGap,
+        response=Subscription,
     ),
     Endpoint(
         method="GET",

@@ -50,15 +50,17 @@ _IF_CLOSED: Final = frozenset({ErrorCode.STATE_CONFLICT})
 async def _create_subscription(call: Call) -> Answer:
     assert isinstance(call.document, dict)
     defaulted = [name for name in DEFAULTS if is_sdk(call.headers) or name not in call.document]
-    subscription, created = await subscriptions.create(
+    subscription, created = await closing.create_or_reopen(
         call.platform, call.caller, call.operation_key, call.request, defaulted
     )
     return Answer(subscription, created=created)
 
 
 async def _list_deliveries(call: Call) -> Answer:
-    state, ids = call.query.get("state"), call.query.get("ids")
-    page = await administration.list_page(call.platform, call.caller, call.id, *place(call, None), state=state, ids=ids)
+    state, ids, event_ids = map(call.query.get, ("state", "ids", "event_ids"))
+    page = await administration.list_page(
+        call.platform, call.caller, call.id, *place(call, None), state=state, ids=ids, event_ids=event_ids
+    )
     if is_first_sdk(call.headers):
         page = replace(
             page, deliveries=[delivery for delivery in page.deliveries if delivery.state is not DeliveryState.DISCARDED]
@@ -258,7 +260,7 @@ ENDPOINTS: Final = (
         method="POST",
         path="/v1/subscriptions/{subscription_id}/close",
         name="closeSubscription",
-        summary="End a subscription for good, and give up the deliveries that it has not acknowledged.",
+        summary="End a subscription, and give up the deliveries that it has not acknowledged.",
         description="It counts up to 500,000 deliveries. The SDK's `close_subscription` describes the effects.",
         permission=Permission.EVENTS_MANAGE,
         handler=lambda call: closing.close(call.platform, call.caller, call.id, dry_run=call.request.dry_run),
@@ -276,6 +278,7 @@ ENDPOINTS: Final = (
         query=(
             Query.choice("state", DeliveryState, "Only deliveries in this state. By default all."),
             Query.ids("ids", 100, "Only deliveries with these ids, which are separated by commas."),
+            Query.ids("event_ids", 100, "Instead of `ids`: only the deliveries of these events."),
             *PAGING,
         ),
     ),

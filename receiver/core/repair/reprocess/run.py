@@ -35,6 +35,7 @@ from receiver.core.records.access import NOW, RowReader
 from receiver.core.records.body import BodyState, classify_body
 from receiver.core.repair import RepairRefused
 from receiver.core.repair.reprocess.index import any_supersedes
+from receiver.core.restore.fence import Fence
 from receiver.core.setup.names import read_names
 
 if TYPE_CHECKING:
@@ -121,6 +122,7 @@ class ReprocessRun:
         self._scope = scope
         self._name = f"reprocess:{name}"
         self._handler = handler
+        self._fence = Fence(scope)
         self._subjects_per_batch = 16
         self._limit = DeadlockLimit(min(batch_size or _MAX_SUBJECTS, _MAX_SUBJECTS))
         self._position_scope = scope
@@ -132,6 +134,7 @@ class ReprocessRun:
 
     async def begin(self) -> Position:
         """Create the run unless it exists under the receiver's name or an earlier one. Return its position."""
+        self._fence = await self._with_retries(partial(Fence.joined, self._lane, self._scope))
         earlier = (await self._with_retries(partial(read_names, self._lane, self._scope, subscription=None))).others
         self._scopes = [*({**self._scope, "consumer_name": name} for name in earlier), self._scope]
 
@@ -178,6 +181,7 @@ class ReprocessRun:
         return await self._with_retries(attempt)
 
     async def _advance(self, calls: HandlerCalls, tx: Transaction) -> Position:
+        self._fence.require(tx)
         position = await self._lock_position(tx)
         if position.finished:
             return position

@@ -58,7 +58,7 @@ class Site:
         return await admin.sql(self._platform_dsn, query, *values)
 
     async def remove(self, retention):
-        await RetentionJob(self.client, self.lanes, self.settings, Fence(self.settings).check).run_once(retention)
+        await RetentionJob(self.client, self.lanes, self.settings, Fence(self.settings.scope).check).run_once(retention)
 
     async def keys(self):
         """The keys of the tasks that each place has."""
@@ -274,7 +274,7 @@ async def test_what_waits_for_its_history_is_only_read_again_by_a_thorough_pass(
     await site.retry(first, "ok")
     failed = await site.retry(first, "fail")
 
-    remover = RetentionJob(site.client, site.lanes, site.settings, Fence(site.settings).check)
+    remover = RetentionJob(site.client, site.lanes, site.settings, Fence(site.settings.scope).check)
     for _ in range(3):
         await remover.run_once(ONLY_FAILED)
     assert (len(events_read), len(await site.views())) == (3, 3)

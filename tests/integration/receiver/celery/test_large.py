@@ -175,7 +175,7 @@ async def test_a_replay_of_a_body_sends_no_large_task_again(shop, receiver, vari
 async def test_retention_keeps_a_message_until_no_manual_retry_needs_it(shop, receiver, variables):
     settings = await with_subscription(load_consume_settings(variables | {"RECEIVER_HANDLER": ""}))
     async with OrbitClient.from_environment(variables) as client, LanePool(settings.dsn, 4, name="test") as lanes:
-        remover = RetentionJob(client, lanes, settings, Fence(settings).check)
+        remover = RetentionJob(client, lanes, settings, Fence(settings.scope).check)
 
         async def left_after_retention():
             await remover.run_once(Retention(finished=timedelta(0), failed=timedelta(0)))

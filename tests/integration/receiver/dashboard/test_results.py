@@ -30,7 +30,7 @@ from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
 from receiver.core.handler.mistakes import Mistakes
 from receiver.core.inbox.health import Health
 from receiver.core.inbox.outcome import Outcome
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.observe.monitor import Monitor
 from receiver.core.observe.tally import PERIOD_S, Tally
 from receiver.core.quarantine.keeper import QuarantineWriter
@@ -97,7 +97,7 @@ class Scene:
             stack.push_async_callback(lanes.close)
             monitor = Monitor(
                 consumer=cast("EventConsumer", self.consumer),
-                store=Store(lanes, consumer_name=NAME, queue_id=self.settings.credentials.queue_id),
+                store=UncheckedStore(lanes, consumer_name=NAME, queue_id=self.settings.credentials.queue_id),
                 quarantine=(
                     quarantine := Quarantine(lanes, consumer_name=NAME, queue_id=self.settings.credentials.queue_id)
                 ),
@@ -147,7 +147,7 @@ async def scene(
     """A receiver that has stored some events, and whose page counts all of them at the first visit."""
     monkeypatch.setattr("receiver.dashboard.snapshots.COUNTING_BUDGET_S", 30)
     known = Credentials(queue_id=credentials["queue_id"], token=Secret(credentials["token"]))
-    store = Store(receiver.lane(), consumer_name=NAME, queue_id=known.queue_id)
+    store = UncheckedStore(receiver.lane(), consumer_name=NAME, queue_id=known.queue_id)
     scene = Scene(
         ConsumeSettings(
             dsn=receiver.dsns.run,
@@ -418,7 +418,7 @@ async def test_controls_of_direction_reverse_nothing(
 ) -> None:
     queue_id, result = scene.settings.credentials.queue_id, msgspec.json.encode({"a": BIDI, "b": "afterwards"})
     event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, result=msgspec.Raw(result))
-    await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
+    await UncheckedStore(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
     await scene.refuse(99, f"{BIDI} afterwards")
     async with scene.served() as url, watched(chromium) as browser:
         for path in (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}&text=1", "results"):
@@ -432,7 +432,7 @@ async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(
 ) -> None:
     queue_id, text = scene.settings.credentials.queue_id, "a\x00\x1b[2J\x7f\x85\u2028\u200b\r\n\tb"
     event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, key="k", labels={"file": text})
-    await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
+    await UncheckedStore(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
     await scene.refuse(99, text)
     async with scene.served() as url, httpx.AsyncClient(base_url=url, trust_env=False) as client:
         paths = (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}", "find?id=k", "results", "find?id=-a$b")

@@ -10,7 +10,7 @@ from orbit.protocol.json.values import new_id
 from receiver.app import exactly_once
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import Outcome
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.quarantine.refusal import RefusedEvent
 from receiver.core.quarantine.retry import retry_event
 from receiver.core.quarantine.rows import Quarantine
@@ -154,7 +154,7 @@ async def test_a_discarded_result_is_an_end_without_success_until_it_is_stored(f
     await flows.commit(task("late", "a"))
     await flows.checks().check_due()
     assert [await flows.state(key) for key in ("last", "tidy", "late")] == [HELD, RELEASED, HELD]
-    await retry_event(Store(flows.lane(), **SCOPE, on_result=Handler(app)), quarantine, delivery_id)
+    await retry_event(UncheckedStore(flows.lane(), **SCOPE, on_result=Handler(app)), quarantine, delivery_id)
     assert [await flows.state(key) for key in ("last", "late")] == [RELEASED, RELEASED]
 
 

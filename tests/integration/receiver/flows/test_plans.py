@@ -13,7 +13,7 @@ from orbit.protocol.json.values import new_id
 from receiver.app.revoked import RevocationLookup, RevocationReader
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.calls import HandlerCalls
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.access import LONG_AGO, RowReader
 from receiver.core.records.join_states import after_join_id
 from receiver.core.settings import DEFAULT_NAME
@@ -75,7 +75,7 @@ async def counted(flows, reads, name):
 
 
 async def succeed(flows, keys):
-    store = Store(flows.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=Handler(app))
+    store = UncheckedStore(flows.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=Handler(app))
     for start in range(0, len(keys), 100):
         events = [make_event(key=key, task_id=key, handler=step.name) for key in keys[start : start + 100]]
         deadline = time.monotonic() + 60

@@ -15,7 +15,7 @@ from receiver import App
 from receiver.app.revoked import RevocationLookup, RevocationReader
 from receiver.core.handler.mistakes import Mistakes
 from receiver.core.inbox.calls import HandlerCalls
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.restore.replay import ReplayHandler
 from receiver.core.settings import DEFAULT_NAME
 from receiver.flows.decision import failure_key
@@ -209,7 +209,7 @@ async def test_a_batch_of_a_replay_may_only_wait_for_a_lost_key_on_behalf_of_a_r
     events = {key: make_event(handler="parent", key=key) for key in order}
     handler = ReplayHandler(following, Mistakes(), "reader")
     handler.expect(list(events.values()), {events["replayed"].event_id})
-    store = Store(flows.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=handler)
+    store = UncheckedStore(flows.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=handler)
     deadline = asyncio.get_running_loop().time() + DEADLINE_S
     await store.apply_batch(list(events.values()), deadline, HandlerCalls(handler, deadline))
     assert (refused, await flows.state("after-replayed")) == (["new"], ("blocked", None))

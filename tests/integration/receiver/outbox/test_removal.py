@@ -42,7 +42,7 @@ async def remove(request, tmp_path, node, credentials, receiver):
         settings = await with_subscription(load_consume_settings(variables))
         async with OrbitClient.from_environment(variables) as client, LanePool(settings.dsn, 4, name="test") as lanes:
             days = Retention(finished=timedelta(days=2), failed=timedelta(days=2))
-            await RetentionJob(client, lanes, settings, Fence(settings).check).run_once(days)
+            await RetentionJob(client, lanes, settings, Fence(settings.scope).check).run_once(days)
 
     return {"prune": prune, "retention": retention}[request.param]
 

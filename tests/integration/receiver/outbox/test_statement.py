@@ -18,7 +18,7 @@ from receiver import outbox
 from receiver.core.handler.call import Handler
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.outbox.request import Options
 from receiver.testing import QUEUE_ID, apply, make_event, submitted, submitted_sync
 from tests.support.receiver.fixtures.manual_examples import engine_of
@@ -271,7 +271,7 @@ async def test_a_handler_that_uses_one_key_for_two_tasks_fails_with_that_reason(
     async def chain(transaction, event):
         await transaction.execute(outbox.task("ship", event.task_id, key="always"))
 
-    store = Store(receiver.lane(), consumer_name="shop", queue_id=QUEUE_ID, on_result=Handler(chain))
+    store = UncheckedStore(receiver.lane(), consumer_name="shop", queue_id=QUEUE_ID, on_result=Handler(chain))
     await store.apply(make_event())
     with pytest.raises(HandlerFailed) as failed:
         await store.apply(make_event())

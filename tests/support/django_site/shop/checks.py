@@ -23,7 +23,7 @@ from receiver.core.handler.call import Handler
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.inbox.calls import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.django import outbox
 from receiver.django.config import get_test_dsn
 from receiver.outbox import task
@@ -65,7 +65,7 @@ def failure_of(handler):
 
     async def store():
         async with Lane(dsn, name="checks") as lane:
-            store = Store(lane, consumer_name="checks", queue_id=event.queue_id, on_result=Handler(handler))
+            store = UncheckedStore(lane, consumer_name="checks", queue_id=event.queue_id, on_result=Handler(handler))
             await store.apply(event, budget_s=60)
 
     with TestCase().assertRaises(HandlerFailed) as raised:
@@ -294,7 +294,9 @@ class Handlers(TransactionTestCase):
         async def store(dsn, *keys):
             events, deadline = [make_event(key=key) for key in keys], asyncio.get_running_loop().time() + 60
             async with Lane(dsn, name="checks") as lane:
-                inbox = Store(lane, consumer_name="checks", queue_id=events[0].queue_id, on_result=Handler(handler))
+                inbox = UncheckedStore(
+                    lane, consumer_name="checks", queue_id=events[0].queue_id, on_result=Handler(handler)
+                )
                 await inbox.apply_batch(events, deadline, HandlerCalls(inbox.on_result, deadline))
 
         dsn = DSN.parse(get_test_dsn())

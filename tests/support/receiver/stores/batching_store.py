@@ -7,7 +7,7 @@ import itertools
 from orbit.mysql.errors import NotCommitted
 from receiver.core.inbox.outcome import Applied
 from receiver.core.inbox.statements import NOT_NEWER
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.wire.events import an_event, an_id
 
 STRANGER = "stranger"
@@ -17,7 +17,7 @@ STRANGER = "stranger"
 FIRST = Applied(applied=True, duplicate=False)
 
 
-class InCompany(Store):
+class InCompany(UncheckedStore):
     """Applies each event in a group of two."""
 
     _numbers = itertools.count()

@@ -6,19 +6,19 @@ from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import CommitUnconfirmed
 from receiver.core.inbox.outcome import Applied
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.protocol.events.event import Event
 
 
-class LookingStore(Store):
+class LookingStore(UncheckedStore):
     """After an unconfirmed COMMIT, this store SELECTs the row. If the row is missing, it assumes a rollback."""
 
     def __init__(self, lane: Lane, *, consumer_name: str, queue_id: str, looking: Lane) -> None:
         super().__init__(lane, consumer_name=consumer_name, queue_id=queue_id)
-        self._looking = Store(looking, **self.scope)
+        self._looking = UncheckedStore(looking, **self.scope)
 
     async def was_committed(self, event: Event) -> bool:
         """Return the wrong answer: what a SELECT finds now."""

@@ -9,7 +9,7 @@ import pytest
 
 from receiver.cli.commands.doctor import diagnose
 from receiver.cli.commands.status import collect_status
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.settings import load_consume_settings, load_settings
 from receiver.testing import make_event
 from tests.support.database import admin
@@ -33,7 +33,7 @@ async def test_a_receiver_that_can_start_has_no_problems(
 ) -> None:
     assert ("warning", "COMMIT", ANY) in await found(variables)
     scope = load_settings(variables).scope
-    await Store(receiver.lane(), **scope, on_result=None).apply(make_event(1, queue_id=scope["queue_id"]))
+    await UncheckedStore(receiver.lane(), **scope, on_result=None).apply(make_event(1, queue_id=scope["queue_id"]))
     answer = await ran.one("doctor", variables=variables)
     code, out = answer[:2]
     names = ("settings", "subscription", "server and tables", "storing an event", "COMMIT", "relay", "binding")

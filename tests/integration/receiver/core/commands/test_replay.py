@@ -168,7 +168,7 @@ async def test_of_another_application_only_subscribed_events_are_shown(join, nod
 
 
 async def replay_missing(client, settings):
-    async with open_replay(client, settings, Admission(settings, Fence(settings).require)) as replay:
+    async with open_replay(client, settings, Admission(settings, Fence(settings.scope).require)) as replay:
         await replay.run(ReplaySelection(), await replay.page(ReplaySelection()), dry_run=False)
         return replay.counts
 

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.body import without_result
 from receiver.testing import make_event
 from tests.support.database.admin import session
@@ -28,7 +28,7 @@ async def store(receiver):
 
     async def store(result, handler=buggy, **members):
         event = make_event(result, queue_id=QUEUE, **members)
-        await Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler)).apply(event)
+        await UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler)).apply(event)
         return event
 
     return store

@@ -16,7 +16,7 @@ from receiver.cli.commands.status import collect_status
 from receiver.cli.commands.tail import Tail
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.queue import InboxQueue
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.queries import Queries
 from receiver.core.repair.reprocess.index import SubjectIndex
 from receiver.core.repair.reprocess.run import ReprocessRun
@@ -59,7 +59,7 @@ async def test_the_cost_follows_the_work(receiver, variables):
     await receiver.sql("DROP TABLE receiver_inbox")
     await receiver.sql(shown["Create Table"])
     settings, lane = load_consume_settings(variables), receiver.lane()
-    queue_id, store = settings.credentials.queue_id, Store(lane, **settings.scope)
+    queue_id, store = settings.credentials.queue_id, UncheckedStore(lane, **settings.scope)
     # The last event to arrive has the lowest id, and its result names another task.
     late = make_event({"task_id": "d" * 32}, queue_id=queue_id, task_id=TASK, task_version=2, event_id="0" * 31 + "1")
     await store.apply(make_event(1, queue_id=queue_id, task_id=TASK))
@@ -114,7 +114,7 @@ async def test_reprocess_reads_a_few_rows_for_each_event_also_if_they_are_recent
     monkeypatch.setattr("receiver.core.repair.reprocess.run.HOLD_TARGET_S", float("inf"))
     lane, counts, scope = receiver.lane(), {}, {"consumer_name": "view", "queue_id": QUEUE_ID}
     for size, more in ((300, 300), (3000, 2700)):
-        async with InboxQueue(Store(lane, **scope)) as queue:
+        async with InboxQueue(UncheckedStore(lane, **scope)) as queue:
             await asyncio.gather(*(queue.apply(make_event(1), deadline=lease_clock.now() + 600) for _ in range(more)))
         await receiver.sql("ANALYZE TABLE receiver_inbox")
         with closing(SubjectIndex()) as index:

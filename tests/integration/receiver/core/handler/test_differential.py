@@ -14,7 +14,7 @@ from sqlalchemy.orm import registry
 
 from orbit.sandbox import mysql_server
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.generated_statements import MOMENTS, TEXTS, Application
 from tests.support.wire.events import QUEUE, an_event
@@ -87,7 +87,7 @@ async def compare(receiver):
             await session.flush()
 
     async def in_handler(work):
-        store = Store(receiver.lane(dsn), consumer_name=NAME, queue_id=QUEUE, on_result=Handler(work))
+        store = UncheckedStore(receiver.lane(dsn), consumer_name=NAME, queue_id=QUEUE, on_result=Handler(work))
         assert (await store.apply(an_event(1), budget_s=60)).applied
 
     async def observe(side, program, seed):

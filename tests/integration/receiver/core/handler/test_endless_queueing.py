@@ -11,7 +11,7 @@ from orbit.mysql.errors import Kind, NotCommitted
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.calls import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, apply, event_of
@@ -50,7 +50,7 @@ async def store_with_short_limit(lane, handler, monkeypatch):
     """A batch's limit only counts the time of its calls, so a busy machine cannot end it earlier."""
     monkeypatch.setattr("receiver.core.inbox.calls.BATCH_LIMIT_S", LIMIT_S)
     await apply(lane, lambda *_: None, 1)  # the first call has to query the server
-    store = Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
+    store = UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
     deadline = asyncio.get_running_loop().time() + BUDGET_S
     await store.apply_batch([event_of(2)], deadline, HandlerCalls(store.on_result, deadline, batched=True))
 

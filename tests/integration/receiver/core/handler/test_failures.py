@@ -14,7 +14,7 @@ from orbit.protocol.limits import Limits
 from receiver.core.consume.path import MAX_IN_FLIGHT_UNBATCHED
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.database.admin import session, sql
 from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually
@@ -120,7 +120,7 @@ async def shop(tables, tmp_path, node, credentials, api, platform_dsn, ran):
 async def store_with(dsn, handler):
     lanes = LanePool(dsn, 4, name="test")
     async with lanes:
-        yield Store(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
+        yield UncheckedStore(lanes, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
 
 
 @pytest.mark.long

@@ -19,7 +19,7 @@ from receiver.core.handler.encryption_scope import note_decrypted
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.inbox.calls import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.quarantine.refusal import RefusedEvent
 from tests.support.database.admin import session
 from tests.support.database.router import router
@@ -69,7 +69,7 @@ class Batch:
     """One try to store events in one transaction."""
 
     def __init__(self, lane, handler):
-        self._store = Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
+        self._store = UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
         self._deadline = asyncio.get_running_loop().time() + BUDGET_S
         self._calls = HandlerCalls(self._store.on_result, self._deadline)
 

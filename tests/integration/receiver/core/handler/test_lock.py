@@ -7,7 +7,7 @@ import pytest
 from receiver import Router, testing
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.database.admin import session
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.database import PATIENT
@@ -53,7 +53,9 @@ async def total(receiver):
 
 def store(receiver, handler, number, name="first"):
     """Store a result with the account that has only SELECT, INSERT and UPDATE."""
-    target = Store(receiver.lane(times=PATIENT), consumer_name=name, queue_id=QUEUE, on_result=Handler(handler))
+    target = UncheckedStore(
+        receiver.lane(times=PATIENT), consumer_name=name, queue_id=QUEUE, on_result=Handler(handler)
+    )
     return asyncio.create_task(target.apply(event_of(number), budget_s=BUDGET_S))
 
 

@@ -7,7 +7,7 @@ import pytest
 from receiver import Router
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.calls import HandlerCalls
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, apply, event_of, lane  # noqa: F401 - a fixture
 from tests.support.wire.events import QUEUE
@@ -23,7 +23,7 @@ async def span_of(lane, function):
     await apply(lane, lambda _tx, _event: None, 3)  # a process's first call begins with SQLAlchemy's own queries
     router = Router()
     router.on("*", batch=True)(function)
-    store = Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(router))
+    store = UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(router))
     deadline = asyncio.get_running_loop().time() + BUDGET_S
     calls = HandlerCalls(store.on_result, deadline)
     await store.apply_batch([event_of(1), event_of(2)], deadline, calls)

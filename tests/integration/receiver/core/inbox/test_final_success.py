@@ -6,7 +6,8 @@ import pytest
 
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.calls import HandlerCalls
-from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.core.inbox.store import STORE_TIMEOUT_S
+from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.handlers import shop_handler
@@ -25,7 +26,7 @@ async def orders(receiver):
 
 def store_of(database, handler=shop_handler.on_result, name=NAME, **options):
     lane = database.lane(database.dsns.admin)
-    return Store(lane, consumer_name=name, queue_id=QUEUE, on_result=Handler(handler), **options)
+    return UncheckedStore(lane, consumer_name=name, queue_id=QUEUE, on_result=Handler(handler), **options)
 
 
 async def calls_by_task(database):

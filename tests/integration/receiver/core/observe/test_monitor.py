@@ -16,7 +16,7 @@ from orbit.runtime.address import Address, parse_address
 from orbit.sdk import Credentials, Delivery, EventConsumer, OrbitClient, Secret
 from receiver.core.handler.mistakes import Mistakes
 from receiver.core.inbox.health import Health
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.observe.monitor import Monitor
 from receiver.core.observe.tally import Tally
 from receiver.core.quarantine.keeper import QuarantineWriter
@@ -121,7 +121,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
     async with OrbitClient("http://127.0.0.1:1", credentials) as client, AsyncExitStack() as stack:
         lanes = LanePool(receiver.dsns.run, 1, name="test")
         stack.push_async_callback(lanes.close)
-        store = Store(lanes, consumer_name=NAME, queue_id=QUEUE)
+        store = UncheckedStore(lanes, consumer_name=NAME, queue_id=QUEUE)
         tally = Tally()
         monitor = Monitor(
             consumer=EventConsumer(client, "0" * 32, handle),

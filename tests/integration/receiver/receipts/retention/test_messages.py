@@ -92,7 +92,7 @@ async def test_a_worker_only_misses_the_table_or_a_privilege_if_the_application_
         given = {"ORBIT_RECEIVER_DSN": run.render(), "RECEIVER_RETENTION": "7d"} | chosen
         settings = load_consume_settings(variables | given)
         async with OrbitClient.from_environment(variables) as client, LanePool(run, 2, name="test") as lanes:
-            await remove_messages(RetentionJob(client, lanes, settings, Fence(settings).check))
+            await remove_messages(RetentionJob(client, lanes, settings, Fence(settings.scope).check))
 
     run = receiver.dsns.run
     await add(receiver, young=34)

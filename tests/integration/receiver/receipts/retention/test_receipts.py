@@ -35,7 +35,7 @@ async def kept(desk):
 
 async def kept_after(desk, retention, lanes=None):
     async with desk.connect() as (settings, client, *_):
-        await RetentionJob(client, lanes or desk.lanes, settings, Fence(settings).check).run_once(retention)
+        await RetentionJob(client, lanes or desk.lanes, settings, Fence(settings.scope).check).run_once(retention)
     return await kept(desk)
 
 
@@ -159,7 +159,7 @@ async def test_only_those_who_use_once_need_the_table_and_delete_on_it(desk, set
 
     await sql(desk.dsn, "DROP TABLE receiver_receipts")
     async with desk.connect() as (settings, client, *_):
-        await RetentionJob(client, desk.lanes, settings, Fence(settings).check).run_once(NOTHING)
+        await RetentionJob(client, desk.lanes, settings, Fence(settings.scope).check).run_once(NOTHING)
     assert await sql(desk.dsn, "SELECT 1 FROM receiver_outbox") == []
 
 

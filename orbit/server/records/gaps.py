@@ -1,0 +1,58 @@
+"""The SQL for the gaps of subscriptions; see `decide.gap`."""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.statement import Statement
+from orbit.server.decide.gap import CLOSE, CONTINUE, END_GAP, REOPEN, Change
+from orbit.server.records.tables import audit, removed_deliveries, subscriptions
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from orbit.mysql.transaction import Transaction
+
+DISCARD_ACTION: Final = "deliveries.discard"
+IS_MISSED: Final = (
+    f"(d.state = 'DISCARDED' AND (SELECT 1 FROM {audit} FORCE INDEX (ix_audit_object)"
+    f" WHERE object_id = d.delivery_id AND action = '{DISCARD_ACTION}' LIMIT 1) IS NULL)"
+)
+"""Whether a closing has discarded the delivery `d`. Every release audits a person's discard."""
+
+_CHANGES: Final = Statement(
+    f"SELECT audit_no, action, at, details FROM {audit} FORCE INDEX (ix_audit_object) WHERE object_id = %s"
+    f" AND action IN ('{CLOSE}', '{REOPEN}', '{CONTINUE}', '{END_GAP}') ORDER BY audit_no DESC LIMIT 1000",
+    ("subscription_id",),
+)
+_DISCARDED_BY_PERSON: Final = Statement(
+    f"SELECT DISTINCT object_id FROM {audit} FORCE INDEX (ix_audit_object)"
+    f" WHERE object_id IN (%s) AND action = '{DISCARD_ACTION}'",
+    ("delivery_ids",),
+)
+OPEN_AGAIN: Final = Statement(
+    f"UPDATE {subscriptions} SET enabled = 1, event_types = %s, window_size = %s, attempt_budget = %s,"
+    " updated_at = UTC_TIMESTAMP(6) WHERE subscription_id = %s",
+    ("event_types", "window_size", "attempt_budget", "subscription_id"),
+)
+COPY_REMOVED: Final = Statement(
+    f"INSERT IGNORE INTO {removed_deliveries} (subscription_id, acked_at, event_id, occurred_at)"
+    f" SELECT %s, acked_at, event_id, occurred_at FROM {removed_deliveries} WHERE subscription_id = %s",
+    ("subscription_id", "closed_id"),
+)
+"""Retention keeps about a hundred such rows for each subscription."""
+
+
+async def read_changes(tx: Transaction, subscription_id: str) -> list[Change]:
+    rows = await tx.fetch(_CHANGES, {"subscription_id": subscription_id})
+    return [Change(number, action, at, json.loads(details)) for number, action, at, details in rows]
+
+
+async def find_missed(tx: Transaction, discarded_ids: Collection[str]) -> set[str]:
+    """Return those of these discarded deliveries that a closing has discarded, and no person."""
+    if not discarded_ids:
+        return set()
+    audited = await tx.fetch(_DISCARDED_BY_PERSON, {"delivery_ids": list(discarded_ids)})
+    return set(discarded_ids).difference(delivery_id for (delivery_id,) in audited)

@@ -1,0 +1,147 @@
+"""Keep Orbit's deliveries true when a result is stored or given up without one being sent.
+
+They are the one record of what the database should hold, so a restore loses unnoticed what Orbit takes for discarded.
+
+A stored result can be reported at any time. A discard is only reported when an operator makes it, because one in a
+restored database can be older than its retry.
+
+The functions raise OrbitError and DatabaseError, and are safe to cancel and to repeat.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import DatabaseError
+from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import idle, watched
+from orbit.sdk import DeliveryState, OrbitError
+from receiver.core.quarantine.refusal import DISCARDED
+from receiver.core.quarantine.rows import CALL_S, Quarantine
+from receiver.core.records.quarantine import QuarantineState
+from receiver.core.repair.redelivery import redeliver
+from receiver.core.restore.deliveries import delivery_pages, find_deliveries, record_events
+from receiver.core.restore.exemptions import read_exemptions
+from receiver.core.restore.fence import Fence
+from receiver.core.setup.binding import BindingRefused, check_binding, identify_database
+from receiver.core.setup.names import read_names
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+    from typing import Never
+
+    from orbit.mysql.pool import LanePool
+    from orbit.sdk import DeliveryRecord, OrbitClient
+    from receiver.core.settings import ConsumeSettings
+
+NOT_COVERED: Final = (
+    "Orbit's node is too old to record that, or no longer has the task, so restoring an earlier backup would lose the"
+    " result unnoticed; make a new backup"
+)
+
+_log: Final = get_logger("receiver.repair.reports")
+
+
+async def report_stored(
+    client: OrbitClient, subscription_id: str, quarantine: Quarantine, event_of_entry: Mapping[str, str]
+) -> set[str]:
+    """Have the events of these entries acknowledged. Return the entries that the loss check will not cover."""
+    were_discarded = await quarantine.ever_discarded(event_of_entry.values())
+    recorded: set[str] = set()
+    # The cause tells the loss check that a discard in a backup is outdated; see `find_retried`.
+    for event_ids, cause in ((set(event_of_entry.values()) - were_discarded, None), (were_discarded, DISCARDED)):
+        delivery_ids = await record_events(client, subscription_id, sorted(event_ids), DeliveryState.ACKED, cause=cause)
+        if delivery_ids is None:
+            return await _report_to_older_node(client, subscription_id, event_of_entry)
+        recorded.update(delivery_ids)
+    return {delivery_id for delivery_id, event_id in event_of_entry.items() if event_id not in recorded}
+
+
+async def _report_to_older_node(
+    client: OrbitClient, subscription_id: str, event_of_entry: Mapping[str, str]
+) -> set[str]:
+    """Have deliveries sent again, so that a receiver acknowledges them as duplicates. Discarded ones cannot be."""
+    deliveries = await find_deliveries(client, subscription_id, list(event_of_entry))
+    discarded = {delivery.delivery_id for delivery in deliveries if delivery.state is DeliveryState.DISCARDED}
+    unfinished = [
+        delivery for delivery in deliveries if delivery.state not in {DeliveryState.ACKED, DeliveryState.DISCARDED}
+    ]
+    await redeliver(client, subscription_id, unfinished, attempts=1)
+    known = {delivery.delivery_id for delivery in deliveries}
+    for delivery_id, event_id in event_of_entry.items():
+        if delivery_id not in known:
+            await client.note_replayed(subscription_id, [event_id])
+    return discarded
+
+
+async def report_discarded(
+    client: OrbitClient, subscription_id: str, quarantine: Quarantine, delivery_ids: Sequence[str]
+) -> bool:
+    """Discard in Orbit what a replay has refused, and an operator has just discarded in the quarantine.
+
+    Orbit has such an event as acknowledged, or under another id than its entry. Return False if it cannot be told.
+    """
+    deliveries = await find_deliveries(client, subscription_id, delivery_ids)
+    settled = {delivery.delivery_id for delivery in deliveries if delivery.state is not DeliveryState.ACKED}
+    entries = await quarantine.find_unstored([entry_id for entry_id in delivery_ids if entry_id not in settled])
+    event_ids = {entry.event_id for entry in entries if entry.event_id and entry.state is QuarantineState.DISCARDED}
+    if not event_ids:
+        return True
+    # Only the subscription's own database, outside of a restore, can say that an acknowledged event is not stored.
+    lane, scope = quarantine.lane, quarantine.scope
+    subscription = await client.get_subscription(subscription_id)
+    database = await lane.read(lambda tx: identify_database(tx, scope), budget_s=CALL_S)
+    if (bound := subscription.binding) and not (bound.name == scope["consumer_name"] and database.matches(bound)):
+        return False
+    fence = await Fence.joined(lane, scope)
+    names = await read_names(lane, scope, subscription)
+    unstored = event_ids - (await read_exemptions(lane, scope, names.others, event_ids)).stored
+    await lane.read(fence.check, budget_s=CALL_S)
+    return await record_events(client, subscription_id, sorted(unstored), DeliveryState.DISCARDED) is not None
+
+
+@watched("stored discards")
+async def keep_reporting_stored(
+    client: OrbitClient, lanes: LanePool, settings: ConsumeSettings, earlier_names: Sequence[str], *, every_s: float
+) -> Never:
+    """Report the stored results that Orbit takes for discarded, until cancelled.
+
+    A retry leaves one behind if it dies, cannot reach Orbit, or is of an older release. So does a restore of Orbit. The
+    first pass reads all discarded deliveries at once, and later ones read a page every `every_s` seconds.
+    """
+    pause_s = 0.0
+    while True:
+        with suppress(OrbitError, DatabaseError):  # the next pass repeats this, and other loops report an outage
+            async for page in delivery_pages(client, settings.subscription_id, DeliveryState.DISCARDED):
+                if page:
+                    await _report_stored_among(client, lanes, settings, earlier_names, page)
+                    with idle():
+                        await asyncio.sleep(pause_s)
+            pause_s = every_s
+        with idle():
+            await asyncio.sleep(every_s)
+
+
+async def _report_stored_among(
+    client: OrbitClient,
+    lanes: LanePool,
+    settings: ConsumeSettings,
+    earlier_names: Sequence[str],
+    discarded: Collection[DeliveryRecord],
+) -> None:
+    event_ids = [delivery.event_id for delivery in discarded]
+    if not (stored := (await read_exemptions(lanes, settings.scope, earlier_names, event_ids)).stored):
+        return
+    # After a conflict, the inbox has another event with the same id.
+    delivery_ids = [delivery.delivery_id for delivery in discarded if delivery.event_id in stored]
+    conflicts = await Quarantine(lanes, **settings.scope).find_unstored(delivery_ids)
+    if not (stored := stored.difference(entry.event_id for entry in conflicts)):
+        return
+    try:
+        await check_binding(client, lanes, settings)
+    except BindingRefused:
+        return  # the subscription has got another receiver since the start
+    if await record_events(client, settings.subscription_id, sorted(stored), DeliveryState.ACKED, cause=DISCARDED):
+        _log.info("stored results reported", count=len(stored))
