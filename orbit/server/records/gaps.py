@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.statement import Statement
 from orbit.server.decide.gap import CLOSE, CONTINUE, END_GAP, REOPEN, Change
-from orbit.server.records.tables import audit, removed_deliveries, subscriptions
+from orbit.server.records.tables import audit, deliveries, removed_deliveries, subscriptions
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -16,9 +16,12 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 DISCARD_ACTION: Final = "deliveries.discard"
+_AUDITED: Final = (
+    f"(SELECT 1 FROM {audit} FORCE INDEX (ix_audit_object) WHERE object_id = {{}} AND action = '{{}}' LIMIT 1)"
+)
 IS_MISSED: Final = (
-    f"(d.state = 'DISCARDED' AND (SELECT 1 FROM {audit} FORCE INDEX (ix_audit_object)"
-    f" WHERE object_id = d.delivery_id AND action = '{DISCARD_ACTION}' LIMIT 1) IS NULL)"
+    f"(d.state = 'DISCARDED' AND {_AUDITED.format('d.delivery_id', DISCARD_ACTION)} IS NULL"
+    f" AND {_AUDITED.format('d.subscription_id', CLOSE)} IS NOT NULL)"
 )
 """Whether a closing has discarded the delivery `d`. Every release audits a person's discard."""
 
@@ -27,9 +30,9 @@ _CHANGES: Final = Statement(
     f" AND action IN ('{CLOSE}', '{REOPEN}', '{CONTINUE}', '{END_GAP}') ORDER BY audit_no DESC LIMIT 1000",
     ("subscription_id",),
 )
-_DISCARDED_BY_PERSON: Final = Statement(
-    f"SELECT DISTINCT object_id FROM {audit} FORCE INDEX (ix_audit_object)"
-    f" WHERE object_id IN (%s) AND action = '{DISCARD_ACTION}'",
+_MISSED_AMONG: Final = Statement(
+    f"SELECT delivery_id FROM {deliveries} AS d FORCE INDEX (uq_deliveries_id)"
+    f" WHERE delivery_id IN (%s) AND {IS_MISSED}",
     ("delivery_ids",),
 )
 OPEN_AGAIN: Final = Statement(
@@ -54,5 +57,4 @@ async def find_missed(tx: Transaction, discarded_ids: Collection[str]) -> set[st
     """Return those of these discarded deliveries that a closing has discarded, and no person."""
     if not discarded_ids:
         return set()
-    audited = await tx.fetch(_DISCARDED_BY_PERSON, {"delivery_ids": list(discarded_ids)})
-    return set(discarded_ids).difference(delivery_id for (delivery_id,) in audited)
+    return {delivery_id for (delivery_id,) in await tx.fetch(_MISSED_AMONG, {"delivery_ids": list(discarded_ids)})}

@@ -65,7 +65,7 @@ _SEEN_COUNT: Final = (
     select(_UNLOCKED.c.subscriptions).where(_UNLOCKED.c.queue_id == bindparam("queue_id")).scalar_subquery()
 )
 _LOCK_QUEUE: Final = compile_statement(
-    # MySQL reads the locked row when it has the lock, but the subqueries as they were when the statement began. If a
+    # MySQL reads the locked row when it has the lock, but the subqueries can have a snapshot from before. If a
     # subscription was created or reopened in between, the list is outdated, and the two counts differ.
     select(
         func.utc_timestamp(6),

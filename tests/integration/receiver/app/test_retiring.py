@@ -80,8 +80,7 @@ async def test_a_closed_receiver_ends_and_its_name_can_subscribe_again(variables
         assert "receiver init --subscribe" in str(said)
     await cancelled_task(api)
 
-    second = await subscribed(variables)
-    assert first != second == await subscribed(variables)
+    assert first == await subscribed(variables) == await subscribed(variables)
     async with ReceiverProcess("consume", variables=variables):
         await cancelled_task(api)
         await stored(receiver, "audit", 2)
@@ -90,7 +89,7 @@ async def test_a_closed_receiver_ends_and_its_name_can_subscribe_again(variables
         await stored(receiver, "audit", 3)
         status, verify = await ran("status", "verify", variables=variables)
         assert (status.code, verify.code) == (0, 0), (status, verify)
-    # The replay has also put the closed subscription's result under the loss check.
+    # The results from before, during and after the closing are all under the loss check.
     for table in ("receiver_inbox", "receiver_task_views"):
         await receiver.sql(f"DELETE FROM {table}")
     (status,) = await ran("status", variables=variables)

@@ -214,3 +214,16 @@ async def test_each_chunk_is_one_body(jobs, shop):
     await run_tasks(jobs.app, dsn=shop.dsn)
     assert await said(shop) == ["record 1", "record 2", "record 3", "record 4"]
     assert [one.result for one in result.results] == [[1, 2], [3]]
+
+
+async def test_a_body_that_fails_on_half_restored_tables_does_not_give_up(jobs, variables, shop):
+    async with working(variables) as worker:
+        await to_thread(jobs.looking.delay)
+        await eventually(lambda: to_thread(journal, jobs, "looking"), bool)
+        await shop.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01'")
+        (jobs.FOLDER / "loading").touch()
+        await worker.logged(message("failure of a task not recorded"))
+        (replayed,) = await ran("replay --missing", variables=variables)
+        assert replayed.code == 0, replayed
+        await eventually(lambda: said(shop), lambda found: found == ["found"], within_s=60)
+    assert journal(jobs, "on_failure") == []

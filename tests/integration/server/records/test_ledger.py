@@ -165,7 +165,9 @@ async def _cancel_under_a_limit(api: Api, task_id: str, dsn: DSN) -> None:
         await pool.run(work, budget_s=BUDGET_S)
 
 
-async def test_no_event_misses_a_subscription(api: Api, node: Node, platform_dsn: DSN) -> None:
+async def test_no_event_misses_a_subscription(
+    api: Api, node: Node, platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Something between us and MySQL may change a session's variables behind our back."""
     for _ in range(2):
         assert (await api.subscribe()).status_code == 201
@@ -175,8 +177,10 @@ async def test_no_event_misses_a_subscription(api: Api, node: Node, platform_dsn
     assert await rows(node, delivered, id=api.queue_id) == [(2,)]
 
     # Where the queue's row counts another number than was seen, all are read again, and it is proved that all came.
-    await rows(node, "UPDATE queues SET subscriptions = 3 WHERE queue_id = :id", id=api.queue_id)
     task_id = (await api.submit()).json()["task"]["task_id"]
+    lock = ledger._LOCK_QUEUE
+    outdated = Statement(lock.text.replace("unlocked.subscriptions", "unlocked.subscriptions - 1"), lock.names)
+    monkeypatch.setattr(ledger, "_LOCK_QUEUE", outdated)
     with pytest.raises(NotCommitted, match="the server did not return all rows"):
         await _cancel_under_a_limit(api, task_id, platform_dsn)
     assert (await api.http.get(f"/v1/tasks/{task_id}")).json()["state"] == "WAITING"

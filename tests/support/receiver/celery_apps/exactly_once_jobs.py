@@ -85,6 +85,17 @@ def flaky(self, name, failures, most, countdown=0, tx=None):
     return name
 
 
+@task(name="once.looking", exactly_once=True, base=Telling, throws=(LookupError,))
+def looking(tx=None):
+    """At first, miss a row once the test says that a backup is being loaded."""
+    if is_first("looking"):
+        journal("looking")
+        while not (FOLDER / "loading").exists():
+            time.sleep(0.01)
+        raise LookupError
+    note(tx, "found")
+
+
 @task(name="once.auto", exactly_once=True, bind=True, autoretry_for=(KeyError,), max_retries=2)
 def auto(self, tx=None):
     journal(f"try auto {self.request.retries}")

@@ -1,0 +1,112 @@
+"""What an operator sees and does after a receiver's subscription was closed and reopened."""
+# ruff: noqa: F811 - the imported fixture is an argument
+
+import pytest
+
+from orbit.mysql.lane import Lane
+from orbit.mysql.pool import LanePool
+from orbit.sdk import OrbitClient
+from receiver.core.config.retention import EMBEDDED_RETENTION
+from receiver.core.handler.mistakes import MistakeKind
+from receiver.core.observe.mistakes import record_configuration_mistake
+from receiver.core.repair import RepairRefused
+from receiver.core.restore.fence import Fence
+from receiver.core.retention.retention import RetentionJob
+from receiver.core.settings import load_consume_settings
+from tests.integration.receiver.core.commands.test_failures import shop  # noqa: F401 - a fixture
+from tests.integration.receiver.core.repair.test_reports import succeeds
+from tests.support.database.admin import named_rows
+
+
+async def close(shop):
+    await succeeds(shop, "bind")
+    async with OrbitClient.from_environment(shop.variables) as client:
+        await client.close_subscription(shop.variables["ORBIT_SUBSCRIPTION_ID"])
+
+
+async def subscribe(shop):
+    as_administrator = shop.variables | {"ORBIT_RECEIVER_DSN": shop.tables.dsns.admin.render()}
+    return await succeeds(shop, "init --subscribe", as_administrator)
+
+
+@pytest.fixture
+async def missed(shop):
+    """The tasks of two results that the receiver has missed. Its subscription is open again."""
+    await close(shop)
+    task_ids = await shop.results("fine-1", "fine-2")
+    answer = await subscribe(shop)
+    assert "2 results were missed" in str(answer.said)
+    return task_ids
+
+
+async def test_the_gap_is_reported_until_its_advice_is_followed(shop, missed):
+    await succeeds(shop, "replay --missing")
+    await succeeds(shop, f"replay --task {missed[0]}")
+    assert (await shop.run("verify --platform")).code == 1
+    (problem,) = (await shop.status())["problems"]
+    assert "1 result was missed" in problem
+
+    await succeeds(shop, problem.rpartition(": receiver ")[2], shop.narrow)
+
+    assert (await shop.orders(), (await shop.status())["problems"]) == (dict.fromkeys(missed, 1), [])
+    assert [row["state"] for row in (await shop.deliveries()).values()] == ["ACKED", "ACKED"]
+    await succeeds(shop, "verify --platform")
+
+
+async def test_replaying_all_counts_each_missed_result_once(shop, missed):
+    answer = await succeeds(shop, "replay --all")
+    assert answer.out.split()[:4] == ["applied=2", "stale=0", "refused=0", "duplicate=0"]
+    assert (await shop.status())["problems"] == []
+
+
+@pytest.mark.usefixtures("missed")
+async def test_dismissing_another_problem_keeps_the_gap(shop):
+    settings = load_consume_settings(shop.variables)
+    async with Lane(settings.dsn, name="mistake") as lane:
+        await record_configuration_mistake(lane, settings, MistakeKind.LEFT_OUT)
+    assert len((await shop.status())["problems"]) == 2
+
+    await succeeds(shop, "dismiss")
+    (problem,) = (await shop.status())["problems"]
+    assert "2 results were missed" in problem
+    await succeeds(shop, "dismiss")
+
+    assert (await shop.orders(), (await shop.status())["problems"]) == ({}, [])
+
+
+async def test_a_gap_that_retention_has_reached_needs_a_dismissal(shop, missed):
+    await named_rows(shop.platform, "INSERT INTO queue_removals VALUES (%s, UTC_TIMESTAMP(6))", shop.api.queue_id)
+
+    for command in ("replay --gap", "dismiss"):
+        (problem,) = (await shop.status())["problems"]
+        assert problem.endswith(command)
+        await shop.follow(problem)
+
+    assert (await shop.orders(), (await shop.status())["problems"]) == (dict.fromkeys(missed, 1), [])
+
+
+@pytest.mark.usefixtures("missed")
+async def test_a_workers_retention_waits_for_the_gap(shop):
+    settings = load_consume_settings(shop.variables)
+    async with OrbitClient.from_environment(shop.variables) as client, LanePool(settings.dsn, 2, name="job") as lanes:
+        with pytest.raises(RepairRefused, match="missed results"):
+            await RetentionJob(client, lanes, settings, Fence(settings.scope).check).run_once(EMBEDDED_RETENTION)
+
+
+async def test_a_failing_result_that_the_closing_gave_up_is_fetched(shop):
+    ((task_id, _),) = (await shop.fail("order-1")).items()
+    await close(shop)
+    await subscribe(shop)
+    assert (await shop.status())["quarantined"] == 1
+
+    assert (await shop.run("replay --gap")).code == 1
+    await shop.tables.sql("DELETE FROM broken")
+    await succeeds(shop, "replay --gap")
+
+    assert (await shop.orders(), (await shop.status())["problems"]) == ({task_id: 1}, [])
+
+
+async def test_a_closing_without_missed_results_raises_no_alarm(shop):
+    await close(shop)
+    answer = await subscribe(shop)
+    assert ("missed" in str(answer.said), (await shop.status())["problems"]) == (False, [])
