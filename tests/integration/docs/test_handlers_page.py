@@ -1,0 +1,60 @@
+"""The examples of docs/reference/handlers.md leave the rows that the page promises."""
+
+import asyncio
+
+from sqlalchemy import ForeignKey, Integer
+from sqlalchemy.orm import DeclarativeBase, mapped_column, relationship
+
+from receiver import testing
+from receiver.core.records import locks
+from tests.support.contract.pages import Page
+from tests.support.database.admin import session
+
+PAGE = Page("reference/handlers.md")
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Forum(Base):
+    __tablename__ = "forums"
+    id = mapped_column(Integer, primary_key=True)
+    post_count = mapped_column(Integer)
+
+
+class Topic(Base):
+    __tablename__ = "topics"
+    id = mapped_column(Integer, primary_key=True)
+    forum_id = mapped_column(ForeignKey(Forum.id))
+    post_count = mapped_column(Integer)
+    forum = relationship(Forum)
+
+
+def handler_in(code, **names):
+    exec(code, names)
+    return names["on_result"]
+
+
+async def test_a_name_from_a_row_loses_no_update(receiver):
+    await receiver.sql("CREATE TABLE forums (id INT PRIMARY KEY, post_count INT)")
+    await receiver.sql("CREATE TABLE topics (id INT PRIMARY KEY, forum_id INT, post_count INT)")
+    await receiver.sql("INSERT INTO forums VALUES (1, 0)")
+    await receiver.sql("INSERT INTO topics VALUES (7, 1, 0)")
+    _, code = PAGE.blocks("The transaction")
+    event = testing.make_event(labels={"topic": "7"})
+
+    async with session(receiver.dsns.admin) as other_call:
+        await other_call.sql("BEGIN")
+        await other_call.sql(locks.LOCK.replace(":row", repr(locks.parameters_for("forum:1")["row"])))
+        await other_call.sql("UPDATE topics SET post_count = 1")
+        await other_call.sql("UPDATE forums SET post_count = 1")
+        waiting = asyncio.create_task(
+            testing.apply(handler_in(code, Topic=Topic), event, dsn=receiver.dsns.admin.render())
+        )
+        await receiver.until_waiting(1)
+        await other_call.sql("COMMIT")
+    await waiting
+
+    counts = await receiver.sql("SELECT post_count FROM topics UNION ALL SELECT post_count FROM forums")
+    assert [row["post_count"] for row in counts] == [2, 2]
