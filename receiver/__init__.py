@@ -9,7 +9,7 @@ service, testing    the receiver as a library, and helpers for testing your hand
 features            loads an optional feature when it is in use
 handler             the earlier paths of some names
 
-The other folders are those features. Each imports the core, and only features that are listed below it:
+The other folders are those features. Each imports the core and, as a rule, only features that are listed below it:
 
 dashboard/          the pages with the user's tasks and their buttons, for Django's admin and for --page
 tracking/           the state of each task, from Orbit and all tables, for those pages and for commands
@@ -22,6 +22,10 @@ flows/              what follows from a result: the outcome of a Celery task, an
 embedded/           an Orbit in the same database, whose node is a child process
 encryption/         the keys and the cipher for encrypted tasks
 outbox/             the tasks that an application commits, and the relay that submits them
+
+`.importlinter` lists the imports that lead upwards. The commands of `app` bring Celery, Django and the dashboard
+together, `django/dashboard/` puts the dashboard into the admin, `embedded` asks which Django apps are installed, and
+the commands and metrics of `outbox` show the progress of flows.
 
 The receiver uses `orbit.sdk` and `orbit.mysql`. Only `dashboard/embedded.py` imports Orbit's server, so that a web
 application can call an embedded Orbit in its own process. In `orbit`, only the launcher loads the receiver.

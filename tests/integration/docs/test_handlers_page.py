@@ -58,3 +58,19 @@ async def test_a_name_from_a_row_loses_no_update(receiver):
 
     counts = await receiver.sql("SELECT post_count FROM topics UNION ALL SELECT post_count FROM forums")
     assert [row["post_count"] for row in counts] == [2, 2]
+
+
+async def test_queued_writes_keep_a_success_after_a_late_failure(receiver):
+    await receiver.sql("CREATE TABLE orders (order_key VARCHAR(128) PRIMARY KEY, state VARCHAR(32))")
+    await receiver.sql("CREATE TABLE history (order_key VARCHAR(128), state VARCHAR(32))")
+    await receiver.sql("INSERT INTO orders VALUES ('order-1', 'NEW')")
+    handler = handler_in(*PAGE.blocks("Queue your writes"))
+
+    for event in (
+        testing.make_event(key="order-1"),
+        testing.make_event(key="order-1", state="FAILED", error_code="DECLINED"),
+    ):
+        await testing.apply(handler, event, dsn=receiver.dsns.admin.render())
+
+    assert await receiver.sql("SELECT state FROM orders") == [{"state": "SUCCEEDED"}]
+    assert len(await receiver.sql("SELECT state FROM history")) == 2
