@@ -37,6 +37,7 @@ RELEASES = {
     "2e6f1b38": Stores(platform="0047", receiver=14, window=1000),
     "7c9d5861": Stores(platform="0047", receiver=14, window=1000),
     "acdf19e7": Stores(platform="0047", receiver=15, window=1000),
+    "da2939c4": Stores(platform="0047", receiver=15, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_APP = "5107209d"
@@ -47,6 +48,7 @@ FIRST_WITH_ONCE = "15a7c2ee"
 FIRST_WITH_MESSAGES = "2e6f1b38"
 FIRST_WITH_WEBHOOKS = "7c9d5861"
 FIRST_WITH_SETTINGS = "acdf19e7"
+FIRST_WITH_CLOSING = "da2939c4"
 
 SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"

@@ -1,6 +1,7 @@
-"""A closed subscription beside a node that knows nothing of closing."""
+"""A closed subscription after an upgrade, and beside a node that knows nothing of closing."""
 
 import asyncio
+import json
 
 import pytest
 from msgspec import Raw
@@ -15,7 +16,7 @@ from orbit.sdk import (
     new_operation_key,
 )
 from tests.compat.databases import new_database, query
-from tests.compat.releases import TODAY
+from tests.compat.releases import FIRST_WITH_CLOSING, PROGRAMS, TODAY, for_programs, since
 from tests.compat.test_delays import install
 from tests.support.processes.waiting import eventually
 
@@ -31,6 +32,20 @@ async def cancel_a_task(client):
         payload=Raw(b"{}"),
     )
     await client.cancel_task((await client.submit_task(new_operation_key(), task)).task.task_id)
+
+
+@pytest.mark.parametrize("name", for_programs(since(FIRST_WITH_CLOSING)))
+def test_the_key_of_what_a_release_has_closed_creates_a_new_subscription(name, mysql, tmp_path, tree_of):
+    release = tree_of(name)
+    environ = install(release, new_database(mysql), tmp_path)
+    with release.node(environ) as running:
+        closed = release.run(running, PROGRAMS / "closing.py").strip()
+
+    TODAY.run(environ, "orbit-admin", "migrate")
+    with TODAY.node(environ) as running:
+        new = TODAY.run(running, PROGRAMS / "closing.py").strip()
+        assert json.loads(TODAY.run(running, "orbit", "sub", "show", closed, "--json"))["closed"]
+    assert new != closed
 
 
 @pytest.mark.long

@@ -34,6 +34,7 @@ PROBES = (
     "GET /readyz HTTP/1.0\r\n\r\n",
     "GET /metrics HTTP/1.0\r\n\r\n",
 )
+PAGE = "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 key = sdk.new_worker_message_id
 accepted = []
@@ -42,7 +43,7 @@ rows = []
 """What the handler of `receiver consume` has stored."""
 
 
-def probe(server, port):
+def probe(server, port, requests=PROBES):
     def status(request):
         with socket.create_connection(("127.0.0.1", int(port)), DEADLINE_S) as connection:
             connection.sendall(request.encode())
@@ -50,7 +51,7 @@ def probe(server, port):
                 return answer.readline()[9:12]
 
     # On a busy machine, a server can be "not ready" at any time, or close the connection when its time is over.
-    answers = {request: until(partial(status, request), f"an answer of {server}") for request in PROBES}
+    answers = {request: until(partial(status, request), f"an answer of {server}") for request in requests}
     accepted.extend(f"{server}: {request}" for request, code in answers.items() if code in {b"200", b"503"})
 
 
@@ -59,11 +60,11 @@ def done(process):
     return process.output.strip()
 
 
-async def subscribe():
+async def subscribe(operation_key=None):
     async with sdk.OrbitClient.from_environment(os.environ) as client:
         types = [http.EventType[name] for name in ("SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW")]
         request = http.CreateSubscription(queue_id=client.credentials.queue_id, event_types=types, attempt_budget=1)
-        print((await client.create_subscription(key(), request)).subscription_id)
+        print((await client.create_subscription(operation_key or key(), request)).subscription_id)
 
 
 async def finish(outcome):
@@ -210,6 +211,31 @@ def subscriptions(sh):
     sh("orbit sub grant $unknown --attempts 1")
     sh("orbit sub discard $second")
     sh("orbit sub grant-expired $held --attempts 1")
+
+
+def closing(sh):
+    if "orbit sub close" not in sh.commands:
+        return
+    sh.values["retired"] = done(sh.program(subscribe, "retired"))
+    sh("orbit sub close $retired # without a terminal")
+    for end in ("", " # again", " --json"):
+        sh(f"orbit sub close $retired --yes{end}")
+    sh("orbit sub close $unknown --yes")
+    for command in ("show", "pause", "resume"):
+        sh(f"orbit sub {command} $retired")
+    sh.values["successor"] = done(sh.program(subscribe, "retired"))
+    assert sh.values["successor"] != sh.values["retired"], "the operation key must create a new subscription"
+    sh("orbit sub close $successor --yes")
+
+
+def dashboard(sh):
+    if "receiver dashboard" not in sh.commands:
+        return
+    sh("receiver dashboard --page 127.0.0.1:0 --page-buttons # without a token")
+    running = sh.start("receiver dashboard --page 127.0.0.1:0", RECEIVER_HANDLER="is.not:imported")
+    probe("receiver dashboard", running.says(r"url\W+http://127\.0\.0\.1:(\d+)\D"), [PAGE])
+    assert f"receiver dashboard: {PAGE}" in accepted
+    running.stop()
 
 
 def receiver(sh):
@@ -430,8 +456,8 @@ def main():
         node = install(sh)
         for name in ("held", "consumed"):
             sh.values[name] = done(sh.program(subscribe))
-        parts = (tasks, queues, subscriptions, receiver, outbox, messages, worker, schedules, administration, embedded)
-        for part in parts:
+        parts = (tasks, queues, subscriptions, closing, receiver, dashboard, outbox, messages, worker, schedules)
+        for part in (*parts, administration, embedded):
             part(sh)
             if part.__name__ in sys.argv[1:]:
                 break

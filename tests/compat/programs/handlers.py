@@ -253,6 +253,14 @@ async def corrected_values_and_counts(tx, _, see):
 
 
 @handler
+async def a_lock(tx, _, see):
+    """Receivers of two releases only wait for each other if a name has the same row in both."""
+    see(await tx.lock(TEXT))
+    see(await tx.fetch("SELECT consumer_name, queue_id, name FROM receiver_state WHERE name LIKE 'lock%'"))
+    await tx.execute("INSERT INTO things (id) VALUES (1)")
+
+
+@handler
 async def the_session_changes_a_row(tx, _, see):
     await tx.connection.execute(things.insert().values(id=1, number=1, document={"a": 1}))
     row = await tx.session.get(Row, 1, with_for_update=True)
