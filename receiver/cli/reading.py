@@ -61,7 +61,7 @@ def status() -> None:
     """Show whether everything works.
 
     This checks the database, Orbit, and with --http a running receiver. The exit code is 0 if there are no problems,
-    and 1 otherwise. `verdict` is the sentence on the dashboard's first page, and `warnings` has uncertain findings.
+    and 1 otherwise. `verdict` sums these up in one sentence, and `warnings` has uncertain findings.
     `left_out` says what was not checked, and which permission that needs. It does not affect the exit code.
 
     Results: `behind_s` is the age of the oldest unacknowledged delivery. `stored_last_24_h` counts the events of all
