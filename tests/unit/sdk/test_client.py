@@ -288,6 +288,22 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         {"added": 1},
     ),
+    "record_events": (
+        lambda client: client.record_events(ID, [ID], DeliveryState.ACKED, cause="discarded"),
+        "POST",
+        f"/v1/subscriptions/{ID}/events/record",
+        {"event_ids": [ID], "state": "ACKED", "cause": "discarded"},
+        None,
+        {"delivery_ids": {ID: ID}},
+    ),
+    "end_gap": (
+        lambda client: client.end_gap(ID, 7),
+        "POST",
+        f"/v1/subscriptions/{ID}/gap/end",
+        {"number": 7},
+        None,
+        SUBSCRIPTION,
+    ),
     "get_removal": (
         lambda client: client.get_removal(QUEUE),
         "GET",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -179,7 +180,7 @@ async def test_no_event_misses_a_subscription(
     # Where the queue's row counts another number than was seen, all are read again, and it is proved that all came.
     task_id = (await api.submit()).json()["task"]["task_id"]
     lock = ledger._LOCK_QUEUE
-    outdated = Statement(lock.text.replace("unlocked.subscriptions", "unlocked.subscriptions - 1"), lock.names)
+    outdated = replace(lock, text=lock.text.replace("unlocked.subscriptions", "unlocked.subscriptions - 1"))
     monkeypatch.setattr(ledger, "_LOCK_QUEUE", outdated)
     with pytest.raises(NotCommitted, match="the server did not return all rows"):
         await _cancel_under_a_limit(api, task_id, platform_dsn)

@@ -52,6 +52,7 @@ def test_only_the_ledger_writes_tasks_events_and_new_deliveries() -> None:
     assert written == {
         "records/ledger.py": {("insert", "tasks"), ("update", "tasks"), ("insert", "events"), ("insert", "deliveries")},
         "records/deliveries.py": {("update", "deliveries")},
+        "records/recording.py": {("update", "deliveries"), ("delete", "deliveries")},  # to insert them again
     }
 
 
