@@ -52,7 +52,7 @@ def show() -> None:
 
 @quarantine.command(
     cls=LazyCommand,
-    work="receiver.cli.commands.quarantine:retry",
+    work="receiver.cli.commands.quarantine_retry:retry",
     epilog=examples("receiver quarantine retry DELIVERY_ID", "receiver quarantine retry --all"),
 )
 @_delivery_ids_argument
@@ -64,7 +64,7 @@ def retry() -> None:
 
     Each is stored by the same rules and in the same transaction as an event that has just arrived, and your own
     function in RECEIVER_HANDLER is called. This needs the settings of `receiver consume`. An event that is still
-    refused stays where it is. Orbit then sends the stored ones again, so that they are acknowledged.
+    refused stays where it is. Orbit then has the stored ones as acknowledged. It refuses to run during a restore.
 
     The exit code is 0 if all events are stored, and 1 otherwise.
     """
@@ -72,7 +72,7 @@ def retry() -> None:
 
 @quarantine.command(
     cls=LazyCommand,
-    work="receiver.cli.commands.quarantine:resubmit",
+    work="receiver.cli.commands.quarantine_retry:resubmit",
     epilog=examples("receiver quarantine resubmit DELIVERY_ID", "receiver quarantine resubmit --all"),
 )
 @_delivery_ids_argument

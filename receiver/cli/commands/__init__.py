@@ -6,7 +6,7 @@ its commands in its own folder. Here, a feature is only imported once an option 
 init, migrate, demo, consume                            set a receiver up and run it
 doctor, status, show, tail, verify                      only read
 bind, dismiss, prune, rebuild_view, replay, reprocess   repair or remove what is stored
-quarantine                                              the subcommands of that group
+quarantine, quarantine_retry                            the subcommands of that group
 
 prepare           exports a project's settings, and configures logging, before any command
 doctor_database   the database checks of `receiver doctor`

@@ -103,7 +103,6 @@ async def _create_tables(dsn: DSN, *, exist_ok: bool = False) -> None:
 def _subscribe(settings: Settings) -> None:
     subscription = run_or_exit(_subscribe_with_database(settings))
     write_lines(f"subscription_id={subscription.subscription_id}")
-    run_or_exit(_say_what_was_missed(settings, subscription))
     if not subscription.enabled:
         print_stderr(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
     if advice := window_advice(subscription):
@@ -120,6 +119,7 @@ def _subscribe(settings: Settings) -> None:
         )
     name_prefix = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
     _advise(f"next, run: {name_prefix}receiver consume")
+    run_or_exit(_say_what_was_missed(settings, subscription))  # last, because it should be done first
 
 
 async def _subscribe_with_database(settings: Settings) -> Subscription:
@@ -145,4 +145,4 @@ async def _say_what_was_missed(settings: Settings, subscription: Subscription) -
             print_stderr(f"it is not known whether results were missed: {explain_error(error)}; see: receiver status")
         return
     if gap is not None:
-        print_stderr(f"warning: {gap.title}. {gap.advice} {gap.command}")
+        print_stderr(f"warning: {gap.title}. Decide before you start the receiver. {gap.advice} {gap.command}")

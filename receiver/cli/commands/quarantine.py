@@ -1,4 +1,4 @@
-"""`receiver quarantine`: list refused events, and have them stored, delivered again or discarded.
+"""`receiver quarantine`: list refused events, and have them delivered again or discarded.
 
 Orbit keeps sending the delivery of a refused event until it is EXPIRED. So most commands here change both the table and
 the delivery in Orbit.
@@ -10,8 +10,7 @@ ask Orbit, and treat such rows as DISCARDED.
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -19,20 +18,15 @@ from typing import TYPE_CHECKING, Final
 import click
 import msgspec
 
-from orbit.mysql.connection.hosts import Hosts
-from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
-from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.sdk import (
     DeliveryState,
     HTTPError,
     OrbitClient,
     OrbitError,
-    Subscription,
-    TransportError,
 )
 from orbit.terminal.lines import members, printable, shown, word
 from orbit.terminal.printer import Printer
@@ -44,30 +38,24 @@ from receiver.core.command.inspection import (
     open_tables,
     try_orbit_request,
 )
-from receiver.core.command.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
-from receiver.core.consume.subscription import UNAVAILABLE_STATUSES
+from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
 from receiver.core.fatal_errors import explain_error
-from receiver.core.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
-from receiver.core.inbox.store import Store
+from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.backlog import delivery_cause
 from receiver.core.quarantine.failure import NOT_KEPT, Failure
-from receiver.core.quarantine.refusal import differing_members, explain_refusal
-from receiver.core.quarantine.retry import record_failure, retry_event
-from receiver.core.quarantine.rows import CALL_S, Quarantine
+from receiver.core.quarantine.refusal import differing_members
+from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.access import if_migrated
 from receiver.core.records.body import BodyState, classify_body
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair import redelivery, reports, results
 from receiver.core.repair.discards import discard_events
 from receiver.core.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
-from receiver.core.restore.fence import Fence
 from receiver.core.settings import load_consume_settings, load_settings
-from receiver.core.setup.admission import Admission
-from receiver.core.setup.binding import check_binding
-from receiver.core.setup.startup import check_at_start, check_essentials
+from receiver.core.setup.startup import check_essentials
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Collection, Sequence
+    from collections.abc import Collection, Sequence
 
     from orbit.terminal.lines import Members
     from receiver.core.quarantine.rows import QuarantineEntry
@@ -77,10 +65,6 @@ _ROW_CHANGED: Final = "the stored row was changed after it arrived; run: receive
 _HOW_TO_FINISH_DISCARD: Final = (
     "the receiver will not store what is marked here. To finish, use the permission events:manage. If a replay has"
     " refused the results, repeat this command, and otherwise run: receiver quarantine discard --cause discarded"
-)
-_ONLY_DISCARDED_HERE: Final = (
-    "Orbit's node is too old to discard what a replay has refused, or the subscription is another receiver's. So after"
-    " restoring an earlier backup, a replay tries such a result again"
 )
 _DISCARD_RETRY_S: Final = 5
 """For how many seconds a discard is retried, because Orbit cannot discard a delivery while a consumer has it."""
@@ -106,7 +90,7 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, show_e
     """Print one row, with the names of the JSON members in which its event differs from the stored one."""
     async with open_tables(settings) as (queries, quarantine):
         if (row := await quarantine.read(delivery_id)) is None:
-            fail(_unknown_delivery_message(delivery_id), EXIT_FAILURE)
+            fail(unknown_delivery_message(delivery_id), EXIT_FAILURE)
         entry, text = row
         failure = await quarantine.read_failure(delivery_id) if show_error else None
         fields = _entry_fields(*await apply_orbit_discards([entry]))
@@ -136,106 +120,6 @@ def _print_with_failure(printer: Printer, fields: Members, failure: Failure | No
         write_lines("", *map(printable, failure.traceback.split("\n")))
     else:
         printer.members(fields | {"message": word(failure.message), "traceback": word(failure.traceback)})
-
-
-@with_settings(load_consume_settings)
-async def retry(
-    settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool
-) -> None:
-    """Store the chosen events, and have Orbit acknowledge them."""
-    _require_ids_or_option(delivery_ids, everything, "--all")
-    await _store_events(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
-
-
-@with_settings(load_consume_settings)
-async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
-    """Store the chosen events of `exactly_once` tasks, and submit an ordinary task instead of running each function.
-
-    The function of such a task runs in the transaction that stores its result. If a deploy has removed the option
-    meanwhile, the result is refused, and the work is still to be done.
-    """
-    from receiver.app.definition import App
-    from receiver.exactly_once import resubmission
-
-    _require_ids_or_option(delivery_ids, everything, "--all")
-    if not isinstance(app := settings.handler, App):
-        fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", EXIT_USAGE)
-    if everything:
-        async with open_tables(settings) as (_, quarantine):
-            delivery_ids = await resubmission.find_ready_deliveries(app, quarantine)
-        if not delivery_ids:
-            print_stderr("no result waits for a task that has lost exactly_once; remove the option first")
-            return
-    resubmitting = dataclasses.replace(settings, handler=resubmission.make_handler(app))
-    await _store_events(
-        resubmitting, delivery_ids, include_discarded=False, as_json=as_json, is_intended=resubmission.is_refusal
-    )
-
-
-async def _store_events(
-    settings: ConsumeSettings,
-    delivery_ids: Sequence[str],
-    *,
-    include_discarded: bool,
-    as_json: bool,
-    is_intended: Callable[[HandlerFailed], bool] = lambda _: False,
-) -> None:
-    """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored.
-
-    A failure `is_intended` if the handler has refused a result on purpose. That is no bug to repair.
-    """
-    configure_logging("ERROR")
-    printer = Printer(as_json, one_by_one=True)
-    stored_ids: list[str] = []
-    async with _open_writer(settings) as (quarantine, store, admission, fence):
-        # The list has the newest first, but events are stored in their original order.
-        entries = [] if delivery_ids else reversed(await quarantine.list_entries())
-        states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
-        discarded_in_orbit = await find_orbit_discards(_ids_in_state(QuarantineState.OPEN, states))
-        states |= dict.fromkeys(discarded_in_orbit, QuarantineState.DISCARDED)
-        chosen_ids = delivery_ids or _ids_in_state(QuarantineState.OPEN, states)
-        for delivery_id in chosen_ids:
-            if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
-                result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
-            else:
-                # The store reads the fence too, but would wait for each event in turn.
-                await quarantine.lane.read(fence.check, budget_s=CALL_S)
-                result = await _try_to_store(store, admission, quarantine, delivery_id, is_intended)
-                if "reason" not in result:  # only a failure has a reason
-                    stored_ids.append(delivery_id)
-            printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
-        await _report_stored(settings, quarantine, stored_ids)
-    if set(stored_ids) != set(chosen_ids):
-        raise SystemExit(EXIT_FAILURE)
-
-
-@asynccontextmanager
-async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[tuple[Quarantine, Store, Admission, Fence]]:
-    """Check the database, its binding and its fence, and yield a store that goes on checking them."""
-    async with Lane(settings.dsn, name="receiver-retry") as lane:
-        await check_at_start(lane)
-        subscription = await _check_binding(lane, settings)
-        fence = await Fence.joined(lane, settings.scope)
-        admission = Admission(settings, fence.require, fence.check_server)
-        await admission.prepare(lane, subscription, (subscription and subscription.binding) or None)
-    hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
-    async with Lane(settings.dsn, name="receiver-retry", hosts=hosts) as lane:
-        yield Quarantine(lane, **settings.scope), Store(lane, **admission.for_store), admission, fence
-
-
-async def _report_stored(settings: ConsumeSettings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
-    if not delivery_ids:
-        return
-    event_of_entry = await quarantine.read_event_ids(delivery_ids)
-    try:
-        async with OrbitClient(settings.url, settings.credentials) as client:
-            uncovered = await reports.report_stored(client, settings.subscription_id, quarantine, event_of_entry)
-    except OrbitError as error:
-        await quarantine.request_retry(delivery_ids)  # whoever takes the request finds a duplicate, and reports it
-        print_stderr(f"Orbit was not told of the stored events, so a running receiver will: {explain_error(error)}")
-        return
-    for delivery_id in sorted(uncovered):
-        print_stderr(f"the result of delivery {delivery_id} is stored, but {reports.NOT_COVERED}")
 
 
 @with_settings(load_consume_settings)
@@ -269,7 +153,7 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
     A discarded event is not stored, unless an operator runs `retry --include-discarded`. If only Orbit's part fails,
     that is a warning, or with `strict` an exit code of 1.
     """
-    _require_ids_or_option(delivery_ids, cause is not None, "--cause")
+    require_ids_or_option(delivery_ids, cause is not None, "--cause")
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         await check_essentials(lane)
         quarantine = Quarantine(lane, **settings.scope)
@@ -289,21 +173,21 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
         if not orbit_problem and known_ids:
             report = partial(reports.report_discarded, quarantine=quarantine, delivery_ids=sorted(known_ids))
             if await try_orbit_request(report, "Orbit may still expect a result that a replay has refused") is False:
-                print_stderr(_ONLY_DISCARDED_HERE)
+                print_stderr(reports.ONLY_DISCARDED_HERE)
         states = await quarantine.read_states(known_ids)
         if cause is not None and not known_ids and await quarantine.open_delivery_ids():
             print_stderr(
                 "Orbit has no failure with this cause; for events that a replay has refused, give the ids of deliveries"
             )
-    for delivery_id in _ids_in_state(QuarantineState.STORED, states):
+    for delivery_id in ids_in_state(QuarantineState.STORED, states):
         print_stderr(f"the result of delivery {delivery_id} is already stored, and a discard does not undo that")
     if cause is not None:
         write_lines(f"discarded={len(known_ids)}")
     elif not orbit_problem:
         # This goes to stderr, because scripts rely on an empty stdout when ids are given.
-        for delivery_id in _ids_in_state(QuarantineState.DISCARDED, states):
+        for delivery_id in ids_in_state(QuarantineState.DISCARDED, states):
             print_stderr(f"the result of delivery {delivery_id} is discarded")
-    problems = [_unknown_delivery_message(delivery_id) for delivery_id in set(delivery_ids) - known_ids]
+    problems = [unknown_delivery_message(delivery_id) for delivery_id in set(delivery_ids) - known_ids]
     if orbit_problem and strict:
         problems.append(orbit_problem)
     elif orbit_problem:
@@ -338,31 +222,13 @@ async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
 @with_settings(load_consume_settings)
 async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> None:
     """Give expired deliveries more attempts."""
-    _require_ids_or_option(delivery_ids, everything, "--all")
+    require_ids_or_option(delivery_ids, everything, "--all")
     async with OrbitClient(settings.url, settings.credentials) as client:
         if everything:
             deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
             delivery_ids = [delivery.delivery_id for delivery in deliveries]
         granted = await redelivery.grant_attempts(client, delivery_ids, attempts)
     write_lines(f"granted={granted} already_acknowledged={len(delivery_ids) - granted}")
-
-
-async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
-    """Check that the subscription is bound to this receiver, and return it. Return None if Orbit is unavailable.
-
-    The check keeps a command with other settings from storing the subscription's events.
-    """
-    try:
-        async with OrbitClient(settings.url, settings.credentials) as client:
-            await check_binding(client, lane, settings)
-            return await client.get_subscription(settings.subscription_id)
-    except (TransportError, HTTPError) as error:
-        if isinstance(error, HTTPError) and error.status not in UNAVAILABLE_STATUSES:
-            raise
-        # A repair must not wait for Orbit, so only the database's own records are checked. That is enough, because the
-        # events are in this receiver's quarantine, and so were delivered to this name and database.
-        await check_binding(None, lane, settings)
-        return None
 
 
 async def _discard_failed_deliveries(
@@ -395,41 +261,16 @@ async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery
     )
 
 
-async def _try_to_store(
-    store: Store,
-    admission: Admission,
-    quarantine: Quarantine,
-    delivery_id: str,
-    is_intended: Callable[[HandlerFailed], bool],
-) -> dict[str, str]:
-    """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
-    try:
-        with admission.requested((await quarantine.read_event_ids([delivery_id])).get(delivery_id)):
-            applied = await retry_event(store, quarantine, delivery_id)
-    except (EventRefused, Undecided) as error:
-        reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
-        if isinstance(error, HandlerFailed) and not is_intended(error):
-            reason += "; repair the function"
-            try:
-                await record_failure(quarantine, delivery_id, error)
-            except DatabaseError as problem:
-                print_stderr(f"the new failure of delivery {delivery_id} may not be recorded: {problem}")
-        return {"outcome": error.outcome, "reason": reason}
-    if applied is None:
-        return {"outcome": "unknown", "reason": _unknown_delivery_message(delivery_id)}
-    return {"outcome": applied.outcome}
-
-
-def _ids_in_state(state: QuarantineState, states: dict[str, QuarantineState]) -> list[str]:
+def ids_in_state(state: QuarantineState, states: dict[str, QuarantineState]) -> list[str]:
     return [delivery_id for delivery_id, current_state in states.items() if current_state is state]
 
 
-def _require_ids_or_option(delivery_ids: Sequence[str], has_option: bool, option: str) -> None:
+def require_ids_or_option(delivery_ids: Sequence[str], has_option: bool, option: str) -> None:
     if bool(delivery_ids) is has_option:
         raise click.UsageError(f"give either the ids of deliveries, or {option}")
 
 
-def _unknown_delivery_message(delivery_id: str) -> str:
+def unknown_delivery_message(delivery_id: str) -> str:
     return f"the quarantine has no event of delivery {delivery_id}; to list all, run: receiver quarantine list --all"
 
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
-from orbit.sdk import DeliveryState, OrbitError
+from orbit.sdk import DeliveryState, ErrorCode, HTTPError, OrbitError
 from receiver.core.quarantine.refusal import DISCARDED
 from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.quarantine import QuarantineState
@@ -39,6 +39,10 @@ if TYPE_CHECKING:
 NOT_COVERED: Final = (
     "Orbit's node is too old to record that, or no longer has the task, so restoring an earlier backup would lose the"
     " result unnoticed; make a new backup"
+)
+ONLY_DISCARDED_HERE: Final = (
+    "Orbit still expects a result that a replay has refused, because its node is too old, the credential lacks"
+    " events:manage, or the subscription is another receiver's. After restoring an earlier backup, discard it again"
 )
 
 _log: Final = get_logger("receiver.repair.reports")
@@ -99,7 +103,12 @@ async def report_discarded(
     names = await read_names(lane, scope, subscription)
     unstored = event_ids - (await read_exemptions(lane, scope, names.others, event_ids)).stored
     await lane.read(fence.check, budget_s=CALL_S)
-    return await record_events(client, subscription_id, sorted(unstored), DeliveryState.DISCARDED) is not None
+    try:
+        return await record_events(client, subscription_id, sorted(unstored), DeliveryState.DISCARDED) is not None
+    except HTTPError as error:
+        if error.code != ErrorCode.PERMISSION_DENIED:
+            raise
+        return False
 
 
 @watched("stored discards")

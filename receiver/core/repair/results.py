@@ -15,9 +15,10 @@ are safe to cancel.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ErrorCode
+from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState
 from receiver.core.inbox.attempts import RETRYING
 from receiver.core.inbox.cause import read_cause
@@ -26,7 +27,7 @@ from receiver.core.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair.discards import discard_events
 from receiver.core.repair.redelivery import change_each
-from receiver.core.repair.reports import report_discarded
+from receiver.core.repair.reports import ONLY_DISCARDED_HERE, report_discarded
 from receiver.core.restore.deliveries import fetch_events, find_deliveries
 
 if TYPE_CHECKING:
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 
     from orbit.sdk import DeliveryRecord, OrbitClient
     from receiver.core.quarantine.rows import Quarantine
+
+_log: Final = get_logger("receiver.repair.results")
 
 
 async def retry_results(
@@ -96,7 +99,8 @@ async def discard_results(
         DeliveryState.DISCARDED, tried
     )
     leased = await discard_in_orbit(client, quarantine, sorted(not_discarded_in_orbit))
-    await report_discarded(client, subscription_id, quarantine, delivery_ids)
+    if not await report_discarded(client, subscription_id, quarantine, delivery_ids):
+        _log.warning("Orbit not told of a discard", reason=ONLY_DISCARDED_HERE)
     states = await quarantine.read_states(delivery_ids)
     # An invalid event could not be copied into the quarantine, so it only counts as discarded if Orbit has done that.
     invalid = {delivery.delivery_id for delivery in tried} - states.keys()

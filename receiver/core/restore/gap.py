@@ -66,8 +66,8 @@ class GapReport(NamedTuple):
         if self.is_complete and not self.missed:
             return "They are stored, but Orbit has no record of that. To add it, run:"
         return (
-            "They do not arrive by themselves. If other code has done your handler's work meanwhile, give them up with"
-            " `receiver dismiss`. To store them, run:"
+            "They do not arrive by themselves, so your handler can get them after newer ones. If other code has done"
+            " its work meanwhile, give them up with `receiver dismiss`. To store them, run:"
         )
 
     @property

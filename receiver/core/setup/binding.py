@@ -160,8 +160,13 @@ async def bind(
         # its record must stay. So False becomes None, which leaves the record alone. Only `rebind` removes it.
         database_id = await _store_identity(lane, settings, proposed, handler=handler or None)
     request = _bind_request(settings, database_id, database.location)
-    # Also for an unchanged binding, because Orbit then adds the history of the receiver's closed subscriptions.
-    after = await none_if_unsupported(client.bind_subscription(settings.subscription_id, request))
+    try:
+        # Also for an unchanged binding, because Orbit then adds the history of the receiver's closed subscriptions.
+        after = await none_if_unsupported(client.bind_subscription(settings.subscription_id, request))
+    except HTTPError as error:
+        if not error.temporary or request.binding() != bound:
+            raise
+        after = subscription  # `replay --missing` also works while Orbit's database only answers reads
     # Orbit answers with the binding that it now has, which is another receiver's if that was quicker.
     _require_match(_binding_of(after), database._replace(database_id=database_id), settings)
     if after is None:

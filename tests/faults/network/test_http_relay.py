@@ -106,6 +106,8 @@ OPERATIONS: Final[dict[str, Callable[[Scene, str], Awaitable[Any]]]] = {
 }
 REPEATABLE: Final = {
     "note_replayed",
+    "record_events",
+    "end_gap",
     "bind_subscription",
     "rebind_subscription",
     "resume_subscription",

@@ -23,7 +23,7 @@ from orbit.protocol.http.tasks import (
     TaskState,
 )
 from orbit.protocol.json.values import Secret
-from orbit.sdk import Credentials, DeclareSchedule, InvalidRequest, OrbitClient
+from orbit.sdk import Credentials, DeclareSchedule, DeliveryState, InvalidRequest, OrbitClient
 
 ID = "0123456789abcdef0123456789abcdef"
 QUEUE = "a" * 32

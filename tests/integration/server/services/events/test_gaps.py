@@ -16,6 +16,8 @@ from orbit.sdk import (
     OrbitClient,
     ReplaySource,
 )
+from orbit.server.records import recording
+from orbit.server.records import replay as sql
 from orbit.server.services.events import closing, replay
 from tests.integration.receiver.core.commands.test_permissions import CONSUME, narrow
 from tests.integration.server.services.events.test_closing import client, no_discarding  # noqa: F401 - fixtures
@@ -208,3 +210,24 @@ async def test_nothing_is_owed_to_a_closed_subscription(shop, result):
     await shop.close()
     with pytest.raises(HTTPError, match="STATE_CONFLICT"):
         await shop.orbit.record_events(shop.id, [await result()], DeliveryState.PENDING)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [sql.HELD, sql.MISSED, sql.OF_TASKS, sql.VISIBLE_TASKS, recording.OF_EVENTS],
+    ids=["held", "missed", "of tasks", "visible", "of events"],
+)
+async def test_no_statement_scans_a_table(shop, result, api, platform_dsn, statement):
+    event_ids = [await result() for _ in range(30)]
+    await shop.close()
+    await shop.subscribe()
+    given = {"subscription_id": shop.id, "queue_id": api.queue_id, "application_id": HERE, "gap_since": "2020-01-01"}
+    given |= {"event_types": ["task.cancelled"], "event_ids": event_ids[:2], "task_ids": [HERE, ELSEWHERE]}
+    given |= {"number": 0, "page": 10, "most": 10}
+    text = statement.sql({name: given[name] for name in statement.names}).decode()
+
+    plan = await admin.named_rows(platform_dsn, f"EXPLAIN FORMAT=TRADITIONAL {text}")
+
+    of_tables = [row for row in plan if row["table"] and not row["table"].startswith("<")]
+    assert of_tables
+    assert [row for row in of_tables if row["type"] in {"ALL", "index"}] == []

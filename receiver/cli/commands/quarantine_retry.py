@@ -1,0 +1,189 @@
+"""`receiver quarantine retry` and `resubmit`: store refused events in this process, with the checks of a delivery."""
+
+from __future__ import annotations
+
+import dataclasses
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.lane import Lane
+from orbit.runtime.logs import configure_logging
+from orbit.sdk import (
+    HTTPError,
+    OrbitClient,
+    OrbitError,
+    Subscription,
+    TransportError,
+)
+from orbit.terminal.lines import word
+from orbit.terminal.printer import Printer
+from receiver.cli.commands.quarantine import ids_in_state, require_ids_or_option, unknown_delivery_message
+from receiver.core.command.inspection import (
+    find_orbit_discards,
+    open_tables,
+)
+from receiver.core.command.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
+from receiver.core.consume.subscription import UNAVAILABLE_STATUSES
+from receiver.core.fatal_errors import explain_error
+from receiver.core.inbox.outcome import EventRefused, HandlerFailed, Undecided
+from receiver.core.inbox.store import Store
+from receiver.core.quarantine.refusal import explain_refusal
+from receiver.core.quarantine.retry import record_failure, retry_event
+from receiver.core.quarantine.rows import CALL_S, Quarantine
+from receiver.core.records.quarantine import QuarantineState
+from receiver.core.repair import reports
+from receiver.core.restore.fence import Fence
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.admission import Admission
+from receiver.core.setup.binding import check_binding
+from receiver.core.setup.startup import check_at_start
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Sequence
+
+    from receiver.core.settings import ConsumeSettings
+
+
+@with_settings(load_consume_settings)
+async def retry(
+    settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool
+) -> None:
+    """Store the chosen events, and have Orbit acknowledge them."""
+    require_ids_or_option(delivery_ids, everything, "--all")
+    await _store_events(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
+
+
+@with_settings(load_consume_settings)
+async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
+    """Store the chosen events of `exactly_once` tasks, and submit an ordinary task instead of running each function.
+
+    The function of such a task runs in the transaction that stores its result. If a deploy has removed the option
+    meanwhile, the result is refused, and the work is still to be done.
+    """
+    from receiver.app.definition import App
+    from receiver.exactly_once import resubmission
+
+    require_ids_or_option(delivery_ids, everything, "--all")
+    if not isinstance(app := settings.handler, App):
+        fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", EXIT_USAGE)
+    if everything:
+        async with open_tables(settings) as (_, quarantine):
+            delivery_ids = await resubmission.find_ready_deliveries(app, quarantine)
+        if not delivery_ids:
+            print_stderr("no result waits for a task that has lost exactly_once; remove the option first")
+            return
+    resubmitting = dataclasses.replace(settings, handler=resubmission.make_handler(app))
+    await _store_events(
+        resubmitting, delivery_ids, include_discarded=False, as_json=as_json, is_intended=resubmission.is_refusal
+    )
+
+
+async def _store_events(
+    settings: ConsumeSettings,
+    delivery_ids: Sequence[str],
+    *,
+    include_discarded: bool,
+    as_json: bool,
+    is_intended: Callable[[HandlerFailed], bool] = lambda _: False,
+) -> None:
+    """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored.
+
+    A failure `is_intended` if the handler has refused a result on purpose. That is no bug to repair.
+    """
+    configure_logging("ERROR")
+    printer = Printer(as_json, one_by_one=True)
+    stored_ids: list[str] = []
+    async with _open_writer(settings) as (quarantine, store, admission, fence):
+        # The list has the newest first, but events are stored in their original order.
+        entries = [] if delivery_ids else reversed(await quarantine.list_entries())
+        states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
+        discarded_in_orbit = await find_orbit_discards(ids_in_state(QuarantineState.OPEN, states))
+        states |= dict.fromkeys(discarded_in_orbit, QuarantineState.DISCARDED)
+        chosen_ids = delivery_ids or ids_in_state(QuarantineState.OPEN, states)
+        for delivery_id in chosen_ids:
+            if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
+                result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
+            else:
+                # The store reads the fence too, but would wait for each event in turn.
+                await quarantine.lane.read(fence.check, budget_s=CALL_S)
+                result = await _try_to_store(store, admission, quarantine, delivery_id, is_intended)
+                if "reason" not in result:  # only a failure has a reason
+                    stored_ids.append(delivery_id)
+            printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+        await _report_stored(settings, quarantine, stored_ids)
+    if set(stored_ids) != set(chosen_ids):
+        raise SystemExit(EXIT_FAILURE)
+
+
+@asynccontextmanager
+async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[tuple[Quarantine, Store, Admission, Fence]]:
+    """Check the database, its binding and its fence, and yield a store that goes on checking them."""
+    async with Lane(settings.dsn, name="receiver-retry") as lane:
+        await check_at_start(lane)
+        subscription = await _check_binding(lane, settings)
+        fence = await Fence.joined(lane, settings.scope)
+        admission = Admission(settings, fence.require, fence.check_server)
+        await admission.prepare(lane, subscription, (subscription and subscription.binding) or None)
+    hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
+    async with Lane(settings.dsn, name="receiver-retry", hosts=hosts) as lane:
+        yield Quarantine(lane, **settings.scope), Store(lane, **admission.for_store), admission, fence
+
+
+async def _report_stored(settings: ConsumeSettings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
+    if not delivery_ids:
+        return
+    event_of_entry = await quarantine.read_event_ids(delivery_ids)
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            uncovered = await reports.report_stored(client, settings.subscription_id, quarantine, event_of_entry)
+    except OrbitError as error:
+        await quarantine.request_retry(delivery_ids)  # whoever takes the request finds a duplicate, and reports it
+        print_stderr(f"Orbit was not told of the stored events, so a running receiver will: {explain_error(error)}")
+        return
+    for delivery_id in sorted(uncovered):
+        print_stderr(f"the result of delivery {delivery_id} is stored, but {reports.NOT_COVERED}")
+
+
+async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
+    """Check that the subscription is bound to this receiver, and return it. Return None if Orbit is unavailable.
+
+    The check keeps a command with other settings from storing the subscription's events.
+    """
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            await check_binding(client, lane, settings)
+            return await client.get_subscription(settings.subscription_id)
+    except (TransportError, HTTPError) as error:
+        if isinstance(error, HTTPError) and error.status not in UNAVAILABLE_STATUSES:
+            raise
+        # A repair must not wait for Orbit, so only the database's own records are checked. That is enough, because the
+        # events are in this receiver's quarantine, and so were delivered to this name and database.
+        await check_binding(None, lane, settings)
+        return None
+
+
+async def _try_to_store(
+    store: Store,
+    admission: Admission,
+    quarantine: Quarantine,
+    delivery_id: str,
+    is_intended: Callable[[HandlerFailed], bool],
+) -> dict[str, str]:
+    """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
+    try:
+        with admission.requested((await quarantine.read_event_ids([delivery_id])).get(delivery_id)):
+            applied = await retry_event(store, quarantine, delivery_id)
+    except (EventRefused, Undecided) as error:
+        reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
+        if isinstance(error, HandlerFailed) and not is_intended(error):
+            reason += "; repair the function"
+            try:
+                await record_failure(quarantine, delivery_id, error)
+            except DatabaseError as problem:
+                print_stderr(f"the new failure of delivery {delivery_id} may not be recorded: {problem}")
+        return {"outcome": error.outcome, "reason": reason}
+    if applied is None:
+        return {"outcome": "unknown", "reason": unknown_delivery_message(delivery_id)}
+    return {"outcome": applied.outcome}
