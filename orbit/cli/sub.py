@@ -248,7 +248,7 @@ def grant(delivery_id: str, *, attempts: int, key: str | None, as_json: bool) ->
 @click.argument("delivery_id", type=IdArgument())
 @json_option
 def discard(delivery_id: str, *, as_json: bool) -> None:
-    """Give up a failed delivery for good.
+    """Give up a failed delivery.
 
     Do this if nobody needs its event. The delivery must be EXPIRED, or wait for a retry. It is then DISCARDED, and has
     no place in the subscription's window. Needs the permission events:manage.

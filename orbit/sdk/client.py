@@ -507,7 +507,7 @@ class OrbitClient(ScheduleMethods):
         return await self._http.call("POST", path, DeliveryRecord, body=body, operation_key=operation_key)
 
     async def discard_delivery(self, delivery_id: str) -> DeliveryRecord:
-        """Give up a delivery for good that is EXPIRED, or that waits after a release with a delay. Safe to repeat.
+        """Give up a delivery that is EXPIRED, or that waits after a release with a delay. Safe to repeat.
 
         It is then DISCARDED, and has no place in the window. Orbit records who did it.
         """
