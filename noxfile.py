@@ -348,7 +348,7 @@ def coverage(session: nox.Session) -> None:
 
 @nox.session(python=False, default=False)
 def mutation(session: nox.Session) -> None:
-    """Measure which share of a random sample of mutants `make test-inbox` catches. `-- --help` has the options."""
+    """Measure how many mutants `make test-inbox` catches, or with `-- --size quick`, `make test`."""
     session.run("python", "-m", "tests.support.mutation", *session.posargs)
 
 

@@ -9,6 +9,8 @@ HANG_S = 40
 SUSPECTED_HANG_S = 10
 """The same for the first run, which only finds a suspect."""
 SLOWDOWN = 5
+LIKELY_FILES = 3
+"""So many files get a run of their own, because importing all the others takes longer than most catches."""
 
 
 class BrokenTests(Exception):
@@ -24,7 +26,11 @@ def must_pass(run):
 class Recording:
     """How long each test takes without a mutant, and which mutants would change what it runs."""
 
-    def __init__(self, journal):
+    def __init__(self, journal, mutants):
+        self._failed = {fact["failed"] for fact in journal if "failed" in fact}
+        self._of_module = defaultdict(list)
+        for mutant in mutants:
+            self._of_module[mutant.path].append(mutant.number)
         self.seconds = Counter()
         self.reaching = defaultdict(set)
         self._files_reaching = defaultdict(set)
@@ -41,7 +47,7 @@ class Recording:
         return {test: SLOWDOWN * self.seconds[test] + extra_s for test in tests}
 
     def tests_for(self, mutant):
-        """The tests that could catch the mutant. The files with the quickest ones come first."""
+        """The tests that could catch the mutant. The files that reach the most of its module come first."""
         if not self.reaching[mutant.number]:
             return []
         files = self._files_reaching[mutant.number]
@@ -50,16 +56,29 @@ class Recording:
             for test in self.seconds
             if test in self.reaching[mutant.number] or file_of(test) in files or mutant.runs_once
         ]
-        seconds, counts = Counter(), Counter()
+        tests = [test for test in tests if test not in self._failed]
+        seconds, neighbours = Counter(), defaultdict(set)
         for test in tests:
             seconds[file_of(test)] += self.seconds[test]
-            counts[file_of(test)] += 1
-        return sorted(tests, key=lambda test: (seconds[file_of(test)] / counts[file_of(test)], file_of(test)))
+        for number in self._of_module[mutant.path]:
+            for test in self.reaching[number]:
+                neighbours[file_of(test)].add(number)
+        return sorted(tests, key=lambda test: (-len(neighbours[file := file_of(test)]), seconds[file], file))
 
 
-def catcher(runner, options, mutant, recording):
-    """Return the test that catches the mutant, or None. It must fail twice, because a stall can fail it once."""
+def catcher(runner, target, mutant, recording):
+    """Return the test that catches the mutant, or None."""
     tests = recording.tests_for(mutant)
+    files = list(dict.fromkeys(map(file_of, tests)))
+    for chosen in (files[:LIKELY_FILES], files[LIKELY_FILES : target.most_files]):
+        part = [test for test in tests if file_of(test) in chosen]
+        if test := _first_to_fail_twice(runner, target.options, mutant, recording, part):
+            return test
+    return None
+
+
+def _first_to_fail_twice(runner, options, mutant, recording, tests):
+    """A stall can fail a test once."""
     while tests:
         run = runner.run(options, recording.time_limits(tests, SUSPECTED_HANG_S), mutant)
         if run.passed:

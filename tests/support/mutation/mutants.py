@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 CORE = "receiver/core"
-PACKAGES = ("inbox", "handler", "consume")
 
 
 @dataclass(frozen=True)
@@ -29,10 +28,10 @@ class Mutant:
         return f"{self.path}:{self.line}: {self.change}"
 
 
-def instrument_packages(root):
+def instrument_packages(root, packages):
     """Rewrite the packages under `root`, and return their mutants."""
     mutants = []
-    for package in PACKAGES:
+    for package in packages:
         for path in sorted((root / CORE / package).rglob("*.py")):
             source, found = instrument(path.read_text(), path.relative_to(root), first_number=len(mutants))
             path.write_text(source)

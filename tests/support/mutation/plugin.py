@@ -40,3 +40,5 @@ def pytest_runtest_logstart(nodeid):
 
 def pytest_runtest_logreport(report):
     write(test=report.nodeid, phase=report.when, seconds=report.duration, reached=take_reached())
+    if report.failed:
+        write(failed=report.nodeid)

@@ -53,7 +53,7 @@ class Runner:
         (packages / "mutation.pth").write_text(f"{copy}\n{sysconfig.get_path('purelib')}\nimport mutation_switches\n")
 
     def run(self, options, tests=None, mutant=None):
-        """Run all that `options` select, until one fails. `tests` chooses some, with their order and time limits."""
+        """Run all that `options` select. `tests` chooses some, with their order and time limits."""
         tests = tests or {}
         (self._folder / "active").write_text(str(mutant.number if mutant else -1))
         (self._folder / "reached").write_bytes(bytes(self._mutant_count))
@@ -61,8 +61,8 @@ class Runner:
         (journal := self._folder / "journal").write_text("")
         files = dict.fromkeys(file_of(test) for test in tests)
         command = [self._folder / "bin/python", "-m", "pytest", "-p", "mutation_plugin", "-p", "no:cacheprovider"]
-        command += ["--exitfirst", "--quiet", f"--basetemp={self._folder / 'tmp'}"]
-        command += [*options, *files, *(["--tb=no"] if mutant else [])]
+        command += ["--quiet", f"--basetemp={self._folder / 'tmp'}"]
+        command += [*options, *files, *(["--exitfirst", "--tb=no"] if mutant else [])]
         with (output := self._folder / "output").open("w") as stream:
             process = subprocess.Popen(command, cwd=self._copy, env=self._variables, stdout=stream, stderr=stream)
         _wait_or_kill(process, journal, tests)
