@@ -53,6 +53,7 @@ print(*(name for name in sys.modules if name.partition(".")[0] != "django"))
 """
 
 
+@pytest.mark.medium
 def test_the_dashboard_adds_only_its_entry_to_the_start_of_a_site():
     def loaded(*apps):
         command = [sys.executable, "-c", ADMIN, *apps]
@@ -77,6 +78,7 @@ def test_the_outbox_has_the_defaults_of_the_client():
     assert ours.items() ^ theirs.items() == {("limits", ours["limits"]), ("key", None), ("patience_s", 30)}
 
 
+@pytest.mark.medium
 def test_the_lists_of_tasks_need_neither_django_nor_celery():
     code = (
         "import sys; sys.modules.update(django=None, celery=None, kombu=None, starlette=None)\n"

@@ -56,11 +56,13 @@ def collect(project, size):
         ("medium", {("other", "plain"), *MARKED_MEDIUM}),
     ],
 )
+@pytest.mark.medium
 def test_markers_take_precedence_over_the_list(project, size, expected):
     selected = {line for line in collect(project, size).stdout.splitlines() if "::" in line}
     assert selected == {f"{folder}/test_{folder}.py::test_{name}" for folder, name in expected}
 
 
+@pytest.mark.medium
 def test_a_stale_entry_is_refused(project):
     (project / "listed").rename(project / "moved")
     refused = collect(project, "quick")

@@ -121,7 +121,6 @@ async def test_a_real_dump_under_traffic_leaves_each_result_once(receiver, shop,
     await assert_each_once(receiver, tasks)
 
 
-@pytest.mark.long
 async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(receiver, variables, results):
     dsn = receiver.dsns.admin
     async with quick_consumer(variables) as process:

@@ -24,6 +24,7 @@ async def check_webhook(project, post):
     assert await project.payments() == {"a": 1, "b": 1}
 
 
+@pytest.mark.medium
 async def test_the_webhook_in_django_books_a_payment_once_and_bounds_its_wait(empty_project):
     [options] = REFERENCE.blocks("Copies that arrive together")
     empty_project.connect("pymysql", **ast.literal_eval(options))

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from docs.site import lists
 from tests.support.checkout import ROOT
 
@@ -10,6 +12,7 @@ from tests.support.checkout import ROOT
 PRINT_OUTDATED = "from docs.site import lists; print(*lists.outdated())"
 
 
+@pytest.mark.medium
 def test_the_lists_are_current():
     outdated = subprocess.check_output([sys.executable, "-c", PRINT_OUTDATED], cwd=ROOT, text=True).split()
     assert outdated == [], f"run `{lists.COMMAND}`, and commit these pages"

@@ -62,6 +62,7 @@ def matches(name, test_id):
     return name in (test_id, test_id.partition("[")[0])
 
 
+@pytest.mark.medium
 def test_ci_runs_each_named_test():
     names = [name for page in PROMISES.values() for names in page.values() for name in names]
     files = sorted({name.partition("::")[0] for name in names})

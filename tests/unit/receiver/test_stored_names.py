@@ -23,6 +23,7 @@ def test_a_path_that_a_release_has_stored_is_still_read_and_written(module, name
     assert pickle.dumps(pickle.loads(stored + b"."), protocol=0).startswith(stored)
 
 
+@pytest.mark.medium
 def test_a_process_that_has_imported_nothing_reads_such_a_path():
     program = "import pickle; print(pickle.loads(b'creceiver.handler.guard\\nNotAllowed\\n.').__name__)"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "NotAllowed\n"

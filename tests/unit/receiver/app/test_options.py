@@ -170,6 +170,7 @@ def test_wrong_defaults_get_their_cause(defaults, said):
         App(defaults=defaults)
 
 
+@pytest.mark.medium
 def test_with_django_the_defaults_are_a_setting_that_becomes_no_variable():
     program = """if True:
         import django, pymysql

@@ -633,6 +633,7 @@ def generated(chance, depth):
     }[shape]
 
 
+@pytest.mark.medium
 def test_all_four_steps_see_equal_values_or_the_call_says_why_not():
     equal, explained = 0, 0
     for seed in range(250):

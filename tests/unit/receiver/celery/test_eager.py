@@ -45,6 +45,7 @@ def output_of(*arguments):
         pytest.param([LOOKED_UP, TASK], id="before a search for Celery", marks=long),
     ],
 )
+@pytest.mark.medium
 def test_an_async_task_runs_once_anything_of_ours_is_imported(parts):
     assert output_of("-c", "\n".join([*parts, APPLY])) == "4"
 
@@ -64,6 +65,7 @@ def test_if_only_our_backend_is_loaded_and_too_late_the_task_fails_with_advice()
 
 
 @pytest.mark.parametrize("middleware", [["__main__.sync_middleware"], pytest.param([], marks=long)], ids=str)
+@pytest.mark.medium
 def test_an_async_task_can_use_the_orm_of_django_under_asgi(tmp_path, middleware):
     answers = output_of("-m", "tests.support.receiver.programs.eager_task_site", str(tmp_path / "site.db"), *middleware)
     # Each count includes the view's own row, which the sync view has not committed yet.

@@ -78,6 +78,7 @@ def silent():
         yield listener
 
 
+@pytest.mark.medium
 async def test_during_an_outage_every_request_ends_in_time_even_if_others_have_left(monkeypatch, silent):
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", f"mysql://shop:secret@127.0.0.1:{silent.getsockname()[1]}/shop")
     monkeypatch.setattr(site, "REQUEST_TIMEOUT_S", 1)

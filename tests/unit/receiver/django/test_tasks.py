@@ -29,16 +29,19 @@ django.setup()
 
 
 @pytest.mark.parametrize("code", ["from receiver.django.tasks import Backend", "receiver.django.app.discover()"])
+@pytest.mark.medium
 def test_without_the_backport_an_older_django_is_told_what_the_backend_needs(code):
     told = stderr_of("receiver.django.tasks.Backend", code, backport=False).splitlines()[-1]
     assert "Django 6.0 or newer, not 5.2" in told
     assert "django-tasks 0.12 or newer" in told
 
 
+@pytest.mark.medium
 def test_the_app_needs_no_backport_beside_another_backend():
     assert stderr_of("other.Backend", "receiver.django.app.discover()", backport=False) == ""
 
 
+@pytest.mark.medium
 def test_the_backend_is_checked_although_the_backport_is_no_installed_app():
     code = "import django_tasks; django_tasks.task_backends.all(); django.core.management.call_command('check')"
     assert "receiver.E001" in stderr_of("receiver.django.tasks.Backend", code)

@@ -263,6 +263,7 @@ TYPED_VALUES = st.recursive(
 
 @settings(derandomize=True, max_examples=150, deadline=None)
 @given(TYPED_VALUES)
+@pytest.mark.medium
 def test_the_first_call_and_a_later_attempt_have_the_functions_own_value_or_there_is_an_error(typed):
     value, function = typed[0], returning(typed[1])
     try:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Any
 
-import pytest
-
 from receiver import Receiver
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
@@ -123,7 +121,6 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     assert {row["state"] for row in await deliveries(platform_dsn, subscription_id)} == {"ACKED", "DISCARDED"}
 
 
-@pytest.mark.long
 async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_to_run(
     ran: Commands,
     tmp_path: Path,

@@ -56,7 +56,6 @@ async def event_of(platform_dsn, task_id, kind="task.cancelled"):
 
 
 @pytest.mark.oceanbase
-@pytest.mark.long
 async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(
     ran, join, api, node, receiver, platform_dsn
 ):
@@ -124,7 +123,6 @@ async def test_an_age_can_be_written_as_people_say_it(ran, join):
     assert answer.said[0].endswith("2 h ago")
 
 
-@pytest.mark.medium
 async def test_missing_results_come_back_around_a_failing_handler(ran, join, api, credentials, receiver, platform_dsn):
     earlier = await cancelled_task(api)
     variables = await join()

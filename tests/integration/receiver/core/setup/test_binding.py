@@ -212,7 +212,6 @@ async def test_a_new_connection_is_checked_once_and_then_used(receiver):
         await lanes.close()
 
 
-@pytest.mark.long
 async def test_a_replay_under_a_forgotten_or_changed_name_doubles_nothing(ran, variables, receiver, api, platform_dsn):
     await receiver.sql(TABLE)
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]

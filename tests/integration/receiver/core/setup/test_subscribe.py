@@ -143,7 +143,6 @@ async def test_an_older_orbit_only_tells_the_subscription_after_it_was_bound(uns
         assert await found_for(unset) == made
 
 
-@pytest.mark.long
 async def test_the_commands_find_the_subscription_or_say_that_there_is_none(ran, unset, api, receiver):
     lines = ("status", "replay --missing", "verify --platform", "quarantine expired", "doctor")
     *refused, doctor = await ran("consume", *lines, variables=unset)

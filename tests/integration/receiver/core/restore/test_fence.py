@@ -1,0 +1,184 @@
+"""What one process concludes from the fence. tests/faults/database/test_fence.py loads dumps under real receivers."""
+
+import asyncio
+
+import pytest
+from structlog.testing import capture_logs
+
+from orbit.mysql.statement import Statement
+from receiver.core.restore import fence as module
+from receiver.core.restore.fence import Fence
+from receiver.core.setup.admission import Refusal
+from tests.support.processes.waiting import DEADLINE_S, eventually
+
+TABLE = "0_receiver_fence"
+LOWER = f"UPDATE {TABLE} SET raised_at = raised_at - INTERVAL 1 HOUR"
+RESTORES = {"lower": LOWER, "no row": f"DELETE FROM {TABLE}", "no table": f"RENAME TABLE {TABLE} TO away"}
+
+
+class Halted(Exception):
+    pass
+
+
+def halt():
+    raise Halted
+
+
+async def started(history, **options):
+    fence = Fence(history.settings, **options)
+    await fence.resume(history.lanes)
+    return fence
+
+
+@pytest.fixture
+async def fence(history):
+    await history.with_handler()
+    return await started(history)
+
+
+async def write(history, begin):
+    """Commit an order in a transaction that begins with this check."""
+
+    async def work(transaction):
+        begin(transaction)
+        await transaction.execute(Statement("INSERT INTO orders (task_id, state) VALUES (LEFT(UUID(), 8), '')"))
+
+    await history.lanes.run(work, budget_s=DEADLINE_S)
+
+
+async def row(history):
+    (found,) = await history.sql(f"SELECT raised_at, paused FROM {TABLE}")
+    return found
+
+
+@pytest.mark.parametrize("restore", RESTORES)
+async def test_a_restore_rolls_back_a_write(history, fence, restore):
+    await history.sql(RESTORES[restore])
+    with pytest.raises(Refusal):
+        await write(history, fence.require)
+    assert (await history.orders(), fence.went_back) == ({}, True)
+
+
+async def test_a_check_refuses_before_any_work(history, fence):
+    async def work(transaction):
+        await fence.check(transaction)
+        pytest.fail("the work has begun")
+
+    await history.sql(LOWER)
+    with pytest.raises(Refusal):
+        await history.lanes.read(work, budget_s=DEADLINE_S)
+
+
+async def test_a_known_restore_refuses_before_any_work(history, fence):
+    async def work(transaction):
+        fence.require(transaction)
+        pytest.fail("the work has begun")
+
+    await history.sql(LOWER)
+    with pytest.raises(Refusal):
+        await fence.advance(history.lanes)
+    with pytest.raises(Refusal):
+        await history.lanes.read(work, budget_s=DEADLINE_S)
+
+
+async def test_a_dump_from_before_the_last_advance_is_noticed(history, fence):
+    dumped = await row(history)
+    await fence.advance(history.lanes)
+    await history.sql(f"UPDATE {TABLE} SET raised_at = %s", dumped["raised_at"])
+    with pytest.raises(Refusal):
+        await write(history, fence.require)
+
+
+async def test_a_restore_is_not_hidden_by_an_advance(history, fence):
+    await history.sql(LOWER)
+    with pytest.raises(Refusal):
+        await fence.advance(history.lanes)
+    assert (await row(history))["paused"]
+
+
+@pytest.mark.parametrize("restore", ["lower", "no row"])
+async def test_another_start_ends_the_pause(history, fence, restore):
+    await history.sql(RESTORES[restore])
+    with pytest.raises(Refusal):
+        await fence.advance(history.lanes)
+    await started(history)
+    await fence.advance(history.lanes)
+    await write(history, fence.require)
+    assert len(await history.orders()) == 1
+
+
+async def test_a_pause_outlasts_a_missing_state_table(history, fence):
+    await history.sql(LOWER)
+    await history.sql("DROP TABLE receiver_state")
+    with pytest.raises(Refusal):
+        await fence.advance(history.lanes)
+    await started(history)
+    await fence.advance(history.lanes)
+    assert not fence.went_back
+
+
+async def test_a_loss_after_a_complete_check_pauses(history, fence):
+    fence.note_complete()
+    with pytest.raises(Refusal):
+        await fence.check_loss(history.lanes)
+    assert (await row(history))["paused"]
+
+
+async def test_a_loss_from_before_the_start_does_not_pause(history, fence):
+    await fence.check_loss(history.lanes)
+    assert not fence.went_back
+
+
+async def test_without_a_handler_a_restore_stops_no_write(history):
+    fence = await started(history)
+    await history.with_handler()  # only for its table
+    await history.sql(LOWER)
+    await write(history, fence.require)
+    await fence.advance(history.lanes)
+    assert (len(await history.orders()), fence.went_back, (await row(history))["paused"]) == (1, True, 0)
+
+
+async def test_the_fence_rises_after_a_write(history, fence, monkeypatch):
+    monkeypatch.setattr(module, "AFTER_STORING_S", 0)
+    before = await row(history)
+    following = asyncio.create_task(fence.follow_storing(history.lanes))
+    try:
+        await write(history, fence.require)
+        after = await eventually(lambda: row(history), lambda now: now != before)
+    finally:
+        following.cancel()
+        await asyncio.wait({following})
+    assert after["raised_at"] > before["raised_at"]
+
+
+async def test_a_missing_table_is_warned_of_once(history):
+    await history.sql(RESTORES["no table"])
+    with capture_logs() as lines:
+        await (await started(history)).advance(history.lanes)
+    assert [line["event"] for line in lines] == ["no fence"]
+
+
+async def test_a_table_that_comes_later_is_used(history):
+    await history.sql(RESTORES["no table"])
+    fence = await started(history)
+    await history.sql(f"RENAME TABLE away TO {TABLE}")
+    await fence.advance(history.lanes)
+    assert not (await row(history))["paused"]
+
+
+@pytest.mark.parametrize("restore", RESTORES)
+async def test_with_an_embedded_orbit_an_advance_halts(history, restore):
+    fence = await started(history, halt=halt)
+    await history.sql(RESTORES[restore])
+    with pytest.raises(Halted):
+        await fence.advance(history.lanes)
+
+
+async def test_with_an_embedded_orbit_a_write_halts(history):
+    await history.with_handler()
+    fence = await started(history, halt=halt)
+    await write(history, fence.guard)
+    await history.sql(LOWER)
+    with pytest.raises(Halted):
+        await write(history, fence.guard)
+    assert len(await history.orders()) == 1

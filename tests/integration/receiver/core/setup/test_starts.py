@@ -1,0 +1,91 @@
+"""What a start refuses or warns of, and which subscription it takes."""
+
+from dataclasses import replace
+
+import pytest
+from structlog.testing import capture_logs
+
+from receiver import BindingRefused, Receiver
+from receiver.core.inbox import health
+from receiver.core.setup.senders import read_other_senders
+from receiver.core.setup.startup import DatabaseRefused, check_handler_tables
+from tests.support.database import admin
+from tests.support.platform.nodes import Api, fresh_credentials
+from tests.support.processes.waiting import eventually, until
+from tests.support.receiver.fixtures.process import receiver_variables, subscribe
+
+
+async def start(variables):
+    async with Receiver(variables=variables) as started:
+        assert started.running
+
+
+async def test_another_database_after_a_reconnect_gets_nothing(history, monkeypatch):
+    monkeypatch.setattr(health, "LONGEST_PROBE_S", 0.05)
+    swap = "UPDATE receiver_state SET value = REVERSE(value) WHERE name = 'database_id'"
+    with capture_logs() as lines:
+        async with Receiver(variables=history.variables):
+            await history.sql(swap)
+            await admin.disconnect(history.receiver.dsns.admin, history.receiver.dsns.run.user)
+            event = await history.result("PENDING")
+            await until(lambda: any("probes" in line and "is bound" in str(line.get("reason")) for line in lines))
+            assert await history.viewed() == set()
+            await history.sql(swap)
+            assert await eventually(history.viewed) == {event.task_id}
+
+
+async def test_an_earlier_name_is_not_free_for_another_receiver(history):
+    await history.with_handler()
+    await start(history.variables)
+    await history.run("bind", RECEIVER_NAME="new")
+    with pytest.raises(BindingRefused, match="earlier name"):
+        await start(history.variables | {"ORBIT_SUBSCRIPTION_ID": await subscribe(history.api)})
+
+
+async def test_a_renamed_receiver_keeps_its_subscription_at_the_next_init(history):
+    await history.with_handler()
+    await start(history.variables)
+    await history.run("bind", RECEIVER_NAME="new")
+    dsn = history.receiver.dsns.admin.render()
+    subscribed = await history.run("init --subscribe", RECEIVER_NAME="new", ORBIT_RECEIVER_DSN=dsn)
+    assert history.subscription_id in subscribed.out
+
+
+async def test_bind_needs_the_state_table(history):
+    await history.sql("DROP TABLE receiver_state")
+    refused = await history.run("bind")
+    assert (refused.code, "receiver migrate" in refused.said[-1]) == (1, True)
+
+
+async def test_a_second_application_leaves_the_outbox_to_the_first(history, node, credentials, platform_dsn, tmp_path):
+    await start(history.variables)
+    queue = {name: credentials[name] for name in ("namespace", "environment", "queue")}
+    other = await fresh_credentials(platform_dsn, **queue)
+    async with Api(node.base_url, other) as api:
+        given = {"credentials": other, "dsn": history.receiver.dsns.run, "subscription_id": await subscribe(api)}
+    variables = receiver_variables(tmp_path, url=node.base_url, **given) | {"RECEIVER_NAME": "second"}
+    second = replace(history.settings, consumer_name="second")
+
+    await start(variables)
+    assert await read_other_senders(history.lanes, history.settings) == []
+    assert await read_other_senders(history.lanes, second) == [history.settings.consumer_name]
+    assert (await history.run("bind", **variables)).code == 0
+    assert await read_other_senders(history.lanes, second) == []
+
+
+async def warnings_for_a_handler(receiver, **options):
+    with capture_logs() as lines:
+        await check_handler_tables(receiver.lane(replace(receiver.dsns.run, **options)))
+    return [line["event"] for line in lines]
+
+
+async def test_a_table_without_rollback_is_warned_of(receiver):
+    await receiver.sql("CREATE TABLE old (id INT) ENGINE = MyISAM")
+    warnings = await warnings_for_a_handler(receiver)
+    await receiver.sql("DROP TABLE old")
+    assert (warnings, await warnings_for_a_handler(receiver)) == (["tables without rollback"], [])
+
+
+async def test_an_unknown_time_zone_is_refused(receiver):
+    with pytest.raises(DatabaseRefused, match="time_zone"):
+        await warnings_for_a_handler(receiver, time_zone="Nowhere/Town")
