@@ -33,8 +33,8 @@ TARGETS = {
             "tests/contract",
             *_below("faults", "commit/test_lane.py commit/test_platform.py first_time network simulation"),
             *_below("integration", "docs mysql sandbox server receiver/core/handler receiver/core/inbox"),
-            *_below("unit", "bench cli docs mysql network packaging page protocol runtime sandbox sdk server"),
-            *_below("unit", "terminal toxiproxy receiver/core/inbox"),
+            *_below("unit", "cli docs mysql network packaging page protocol runtime sdk server terminal"),
+            "tests/unit/receiver/core/inbox",
         ),
     ),
 }

@@ -129,6 +129,7 @@ async def dying_at(node, faults):
         yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
+@pytest.mark.medium
 async def test_the_start_goes_on_after_a_node_has_died(variables, node):
     faults = [
         (b"GET /v1/subscriptions", b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"),
@@ -231,6 +232,7 @@ async def test_wrong_settings_are_refused_before_any_task_runs(variables, ran, s
     assert [row["state"] for row in await shop.sql("SELECT state FROM receiver_outbox")] == ["waiting"]
 
 
+@pytest.mark.medium
 async def test_with_tracebacks_a_failed_result_function_is_logged_and_reported(variables, shop):
     await shop.sql("DROP TABLE notes")
     await shop.commit(jobs.charge.statement(jobs.Charge(1), key="a"))

@@ -50,6 +50,7 @@ async def test_rows_that_nobody_submits_become_a_problem(application, ran):
     assert (fresh.code, old.code) == (0, 1)
 
 
+@pytest.mark.medium
 async def test_prune_only_removes_old_rows_that_are_done(application, ran, receiver, api):
     await application.commit("answered", "unanswered", "recent")
     async with application.receiver():

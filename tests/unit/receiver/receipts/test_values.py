@@ -24,6 +24,7 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
+@pytest.mark.medium
 def test_a_value_comes_back_as_it_was(value):
     stored = dump(value, print, is_encrypted=False).text
     loaded = load(stored, print)

@@ -79,3 +79,16 @@ async def test_a_result_that_has_given_up_stays_so_after_a_failed_retry(quaranti
     await quarantine.keep_again(*await quarantine.list_entries(), refused)
     (entry,) = await quarantine.list_entries()
     assert (entry.has_given_up, entry.times_seen) == (True, 2)
+
+
+async def test_a_defect_does_not_end_the_writer(quarantine, monkeypatch):
+    async def defect(_refused):
+        raise LookupError
+
+    monkeypatch.setattr(keeper, "SHUTDOWN_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr(quarantine, "keep", defect)
+    writer = QuarantineWriter(quarantine)
+    async with writer.running():
+        for number in (1, 2):
+            writer.keep(*failure(number))
+    assert writer.failed == 2

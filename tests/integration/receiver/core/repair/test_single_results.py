@@ -2,8 +2,9 @@
 
 import pytest
 
+from orbit.sdk import HTTPError
 from receiver.core.quarantine.rows import Quarantine
-from receiver.core.repair.results import discard_results, retry_results
+from receiver.core.repair.results import discard_results, grant_attempts, retry_results
 
 
 async def failed_in_orbit(history, state):
@@ -58,10 +59,7 @@ async def test_a_failed_retry_records_its_new_cause(history, refused):
 
 async def test_a_retry_stores_a_result_from_before_a_prune(history, refused):
     await history.sql("DELETE FROM broken")
-    await history.sql(
-        "INSERT INTO receiver_state VALUES (%s, %s, 'tasks_pruned_until', '2100-01-01T00:00:00Z', NOW())",
-        *(history.scope["consumer_name"], history.scope["queue_id"]),
-    )
+    await history.note_prune()
     assert (await history.run("quarantine retry --all")).code == 0
     assert await history.orders() == {refused.task_id: 1}
 
@@ -70,3 +68,27 @@ async def test_a_rename_takes_refused_results_along(history, refused):
     await history.run("bind", RECEIVER_NAME="new")
     listed = await history.run("quarantine list --json", RECEIVER_NAME="new")
     assert [entry["event_id"] for entry in listed.objects] == [refused.event_id]
+
+
+async def test_a_retry_of_what_only_orbit_has_discarded_keeps_it_discarded(history):
+    event, delivery_id = await failed_in_orbit(history, "DISCARDED")
+    await history.refuse(event, delivery_id)
+    entry = await press(retry_results, history, delivery_id)
+    assert (entry.state, entry.is_retry_requested) == ("discarded", True)
+
+
+async def test_a_grant_skips_a_result_that_has_not_expired(history):
+    _, delivery_id = await failed_in_orbit(history, "ACKED")
+    assert await grant_attempts(history.client, [delivery_id], 1) == 0
+
+
+async def test_a_grant_for_an_unknown_delivery_fails(history):
+    with pytest.raises(HTTPError):
+        await grant_attempts(history.client, ["0" * 32], 1)
+
+
+async def test_a_result_that_a_handler_has_refused_is_not_stored_without_one(history):
+    event = await history.result("EXPIRED")
+    await history.refuse(event, (await history.delivery_of(event))["delivery_id"])
+    assert (await history.run("quarantine retry --all")).code != 0
+    assert await history.viewed() == set()

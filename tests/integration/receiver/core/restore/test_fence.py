@@ -182,3 +182,11 @@ async def test_with_an_embedded_orbit_a_write_halts(history):
     with pytest.raises(Halted):
         await write(history, fence.guard)
     assert len(await history.orders()) == 1
+
+
+async def test_a_server_that_comes_back_without_the_inbox_pauses(history, fence, monkeypatch):
+    await history.sql("DROP TABLE receiver_inbox")
+    await history.lanes.read(fence.check_server, budget_s=DEADLINE_S)
+    monkeypatch.setattr(module.fence, "server_run_id", lambda *_: "after a restart")
+    with pytest.raises(Refusal):
+        await history.lanes.read(fence.check_server, budget_s=DEADLINE_S)

@@ -1,10 +1,15 @@
 """Which acknowledged results count as missing, and which as lost for good."""
 
+from datetime import timedelta
+
 import pytest
 
 from orbit.sdk import HTTPError
+from receiver.core.config.retention import Retention
 from receiver.core.restore import deliveries
+from receiver.core.restore.fence import Fence
 from receiver.core.restore.loss import LossCheck
+from receiver.core.retention.retention import RetentionJob
 
 
 @pytest.fixture
@@ -49,10 +54,7 @@ async def test_a_recorded_loss_outlasts_a_prune(history, check):
     lost = await history.result()
     await history.remove_in_orbit()
     assert await check.permanent_losses.record() == [lost.event_id]
-    await history.sql(
-        "INSERT INTO receiver_state VALUES (%s, %s, 'tasks_pruned_until', '2100-01-01T00:00:00Z', NOW())",
-        *(history.scope["consumer_name"], history.scope["queue_id"]),
-    )
+    await history.note_prune()
     assert await check.permanent_losses.find() == [lost.event_id]
 
 
@@ -78,3 +80,16 @@ async def test_a_submitted_task_that_orbit_lacks_is_reported(history):
     assert [(fault["problem"], fault["key"]) for fault in verified.objects if fault.get("key")] == [
         ("task_lost", "lost")
     ]
+
+
+async def test_a_pruned_result_is_not_missing(history, check):
+    await history.result()
+    await history.note_prune()
+    assert await check.find_missing() == []
+
+
+async def test_a_result_that_retention_removes_during_the_check_is_exempt(history, check):
+    event = await history.stored()
+    nothing = Retention(finished=timedelta(0), failed=timedelta(0))
+    await RetentionJob(history.client, history.lanes, history.settings, Fence(history.settings).check).run_once(nothing)
+    assert await check.find_exempt([event.event_id]) == {event.event_id}

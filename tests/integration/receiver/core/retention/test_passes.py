@@ -7,14 +7,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from orbit.mysql.statement import Statement
+from orbit.sdk import HTTPError
 from receiver.core.config.retention import Retention
-from receiver.core.inbox.outcome import HandlerFailed, Outcome
-from receiver.core.quarantine.refusal import RefusedEvent
-from receiver.core.quarantine.rows import Quarantine
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.fence import Fence
 from receiver.core.restore.loss import LossCheck
 from receiver.core.retention import retention, sweep
+from receiver.core.retention.cleaner import Cleaner
 from receiver.core.retention.retention import RetentionJob
 from receiver.core.setup.admission import Refusal
 from tests.support.database import admin
@@ -33,9 +32,7 @@ def job(history, fence=None, **options):
 
 
 async def refuse(history, event, delivery_id, *, discarded):
-    error = HandlerFailed(event.event_id, "KeyError", "shop.py:7", None, "", KeyError("USD"))
-    refused = RefusedEvent.from_error(delivery_id, event, Outcome.HANDLER_FAILED, error)
-    await Quarantine(history.lanes, **history.scope).keep(refused)
+    await history.refuse(event, delivery_id)
     if discarded:
         await history.sql("UPDATE receiver_quarantine SET discarded_at = NOW() - INTERVAL 1 HOUR")
 
@@ -269,3 +266,38 @@ async def test_the_job_goes_on_after_a_refused_pass(history):
         finally:
             running.cancel()
             await asyncio.wait({running})
+
+
+async def test_the_cleaners_of_features_run_around_each_sweep(history, monkeypatch):
+    calls = []
+
+    class Noting(Cleaner):
+        async def before_sweep(self, *_):
+            calls.append(("before", len(await history.viewed())))
+
+        async def after_sweep(self, *_, thorough):
+            calls.append(("thorough" if thorough else "after", len(await history.viewed())))
+
+        async def remove_expired(self, _job):
+            calls.append("expired")
+
+    monkeypatch.setattr(retention, "load_cleaners", lambda: [Noting()])
+    await history.store(history.forgotten(1))
+    running = asyncio.create_task(job(history).run(Retention(*[timedelta(microseconds=1)] * 2)))
+    try:
+        await until(lambda: len(calls) >= 5)
+    finally:
+        running.cancel()
+        await asyncio.wait({running})
+    assert calls[:5] == [("before", 1), ("thorough", 0), "expired", ("before", 0), ("after", 0)]
+
+
+async def test_a_discard_that_orbit_fails_at_ends_the_pass(history, monkeypatch):
+    async def failing(_delivery_id):
+        raise HTTPError(status=500, code="INTERNAL")
+
+    event = await history.result("EXPIRED")
+    await refuse(history, event, (await history.delivery_of(event))["delivery_id"], discarded=True)
+    monkeypatch.setattr(history.client, "discard_delivery", failing)
+    with pytest.raises(HTTPError):
+        await job(history).run_once(NOTHING)

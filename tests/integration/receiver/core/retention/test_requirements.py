@@ -47,3 +47,10 @@ async def test_there_is_no_horizon_without_a_subscription(history):
     await history.in_orbit("DELETE FROM subscriptions WHERE subscription_id = %s", history.subscription_id)
     with pytest.raises(RepairRefused):
         await read_horizon(history.client)
+
+
+async def test_a_closed_subscription_holds_nothing_back(history):
+    event = await history.result()
+    await history.client.close_subscription(history.subscription_id)
+    await history.in_orbit("UPDATE deliveries SET state = 'PENDING' WHERE event_id = %s", event.event_id)
+    assert (await read_horizon(history.client)).pending is None

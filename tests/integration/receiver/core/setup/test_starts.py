@@ -7,12 +7,15 @@ from structlog.testing import capture_logs
 
 from receiver import BindingRefused, Receiver
 from receiver.core.inbox import health
+from receiver.core.setup.connections import warn_of_limit
 from receiver.core.setup.senders import read_other_senders
 from receiver.core.setup.startup import DatabaseRefused, check_handler_tables
+from receiver.core.setup.subscribe import with_subscription
 from tests.support.database import admin
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.process import receiver_variables, subscribe
+from tests.support.wire.events import an_event
 
 
 async def start(variables):
@@ -89,3 +92,36 @@ async def test_a_table_without_rollback_is_warned_of(receiver):
 async def test_an_unknown_time_zone_is_refused(receiver):
     with pytest.raises(DatabaseRefused, match="time_zone"):
         await warnings_for_a_handler(receiver, time_zone="Nowhere/Town")
+
+
+async def test_an_account_with_few_connections_is_warned(history):
+    await history.sql("ALTER USER %s WITH MAX_USER_CONNECTIONS 5", history.receiver.dsns.run.user)
+    with capture_logs() as lines:
+        await warn_of_limit(history.receiver.lane(), history.settings)
+    assert [line["max_user_connections"] for line in lines if "max_user_connections" in line] == [5]
+
+
+async def test_a_probe_of_an_empty_inbox_commits_the_event_in_doubt(receiver):
+    assert await receiver.probe().is_outage_over(an_event(1), probes=1)
+    assert len(await receiver.inbox()) == 1
+
+
+@pytest.mark.parametrize(
+    ("damage", "logged"),
+    [
+        ("DROP TABLE receiver_task_views", "database refused"),
+        ("REVOKE INSERT ON {database}.* FROM '{user}'", "database still unavailable"),
+    ],
+)
+async def test_an_outage_lasts_while_an_event_cannot_be_stored(receiver, damage, logged):
+    await receiver.sql(damage.format(database=receiver.dsns.run.database, user=receiver.dsns.run.user))
+    with capture_logs() as lines:
+        assert not await receiver.probe().is_outage_over(None, probes=1)
+    assert logged in [line["event"] for line in lines]
+
+
+async def test_a_closed_receiver_finds_its_closed_subscription(history):
+    await start(history.variables)
+    await history.client.close_subscription(history.subscription_id)
+    found = await with_subscription(replace(history.settings, subscription_id=""))
+    assert found.subscription_id == history.subscription_id

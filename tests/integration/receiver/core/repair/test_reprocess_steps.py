@@ -1,0 +1,61 @@
+"""The transactions of one run of `reprocess`."""
+
+import asyncio
+from contextlib import closing
+
+import pytest
+
+from orbit.mysql.errors import NotCommitted
+from receiver.core.handler.call import Handler
+from receiver.core.repair.reprocess import run as module
+from receiver.core.repair.reprocess.index import SubjectIndex
+from receiver.core.repair.reprocess.run import ReprocessRun
+from tests.support.processes.waiting import DEADLINE_S
+
+
+async def reprocess(history, *, progress=lambda _: None, **options):
+    """Return the ids of the events that each transaction has called the handler for."""
+    steps = []
+
+    async def handler(_transaction, event):
+        steps[-1].append(event.event_id)
+
+    with closing(SubjectIndex()) as index:
+        run = ReprocessRun(history.receiver.lane(), index, dict(history.scope), "fix", Handler(handler), **options)
+        position = await run.begin()
+        await run.read_inbox(position, progress)
+        while not position.finished:
+            steps.append([])
+            position = await run.step()
+    return [step for step in steps if step]
+
+
+@pytest.fixture
+async def events(history):
+    """The ids of three events. The last two are of one task."""
+    stored = [history.forgotten(1), history.forgotten(2), history.forgotten(3, task=2, version=2)]
+    await history.store(*stored)
+    return [event.event_id for event in stored]
+
+
+async def test_small_results_share_a_transaction(history, events, monkeypatch):
+    monkeypatch.setattr(module, "HOLD_TARGET_S", 3600)
+    read = []
+    assert await reprocess(history, progress=read.append) == [events]
+    assert sum(read) == len(events)
+
+
+async def test_a_batch_size_does_not_divide_a_task(history, events):
+    assert await reprocess(history, batch_size=2) == [events[:1], events[1:]]
+
+
+@pytest.mark.parametrize("limit", ["_BATCH_CHARACTERS", "HOLD_TARGET_S"])
+async def test_a_large_or_slow_result_ends_its_transaction(history, events, monkeypatch, limit):
+    monkeypatch.setattr(module, limit, -1)
+    assert await reprocess(history) == [events[:1], events[1:]]
+
+
+async def test_a_lasting_error_ends_the_run(history):
+    await history.sql("DROP TABLE receiver_state")
+    with pytest.raises(NotCommitted):
+        await asyncio.wait_for(reprocess(history), DEADLINE_S / 3)
