@@ -9,6 +9,7 @@ import pytest
 from tests.support.checkout import ROOT
 
 long = pytest.mark.long
+medium = pytest.mark.medium
 
 TASK = """
 from celery import Celery
@@ -39,13 +40,14 @@ def output_of(*arguments):
 @pytest.mark.parametrize(
     "parts",
     [
-        pytest.param(["import receiver, sys; assert 'celery' not in sys.modules", TASK], id="before Celery"),
-        pytest.param([TASK, "from receiver import once"], id="after Celery"),
+        pytest.param(
+            ["import receiver, sys; assert 'celery' not in sys.modules", TASK], id="before Celery", marks=medium
+        ),
+        pytest.param([TASK, "from receiver import once"], id="after Celery", marks=medium),
         pytest.param([DJANGO, TASK], id="by Django", marks=long),
         pytest.param([LOOKED_UP, TASK], id="before a search for Celery", marks=long),
     ],
 )
-@pytest.mark.medium
 def test_an_async_task_runs_once_anything_of_ours_is_imported(parts):
     assert output_of("-c", "\n".join([*parts, APPLY])) == "4"
 
@@ -64,8 +66,9 @@ def test_if_only_our_backend_is_loaded_and_too_late_the_task_fails_with_advice()
     assert "import receiver" in answer
 
 
-@pytest.mark.parametrize("middleware", [["__main__.sync_middleware"], pytest.param([], marks=long)], ids=str)
-@pytest.mark.medium
+@pytest.mark.parametrize(
+    "middleware", [pytest.param(["__main__.sync_middleware"], marks=medium), pytest.param([], marks=long)], ids=str
+)
 def test_an_async_task_can_use_the_orm_of_django_under_asgi(tmp_path, middleware):
     answers = output_of("-m", "tests.support.receiver.programs.eager_task_site", str(tmp_path / "site.db"), *middleware)
     # Each count includes the view's own row, which the sync view has not committed yet.
