@@ -32,7 +32,7 @@ TARGETS = {
         unrelated=(
             "tests/contract",
             *_below("faults", "commit/test_lane.py commit/test_platform.py first_time network simulation"),
-            *_below("integration", "docs mysql sandbox server receiver/core/handler receiver/core/inbox"),
+            *_below("integration", "docs mysql sandbox receiver/core/handler receiver/core/inbox"),
             *_below("unit", "cli docs mysql network packaging page protocol runtime sdk server terminal"),
             "tests/unit/receiver/core/inbox",
         ),
