@@ -102,15 +102,17 @@ SEED ?= 1
 SECONDS ?= 60
 ONLY ?=
 BESIDE ?=
+HISTORIES ?= 200
 # ONLY names faults of one kind of run. BESIDE names a release for some nodes and receivers; 0.6.0 cannot run flows,
 # and the imports need `once` of 0.8.0.
 HANDLER ?= $(if $(ONLY),orm,orm $(if $(BESIDE),,queued) app embedded $(if $(filter 63de22ce,$(BESIDE)),,flows separate-flows) $(if $(filter 63de22ce f4855225,$(BESIDE)),,imports))
 
-chaos: $(installed) ## Let everything fail at random; SEED=7 SECONDS=300
+chaos: $(installed) ## Let everything fail at random; SEED=7 SECONDS=300 HISTORIES=500
 	@for handler in $(HANDLER); do \
 	  python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $$handler \
 	    $(if $(BESIDE),--beside $(BESIDE)) || exit; \
 	done
+	@$(if $(ONLY),,python -m tests.support.operator --first $(SEED)000 --count $(HISTORIES) --beside da2939c4)
 
 bench: $(installed) ## Measure Orbit against others; BENCH=steady runs one
 	@nox --session bench -- $(BENCH)

@@ -1,0 +1,64 @@
+"""Any sequence of repairs leaves each result once. `tests/support/operator/` explains the histories."""
+
+import pytest
+
+from tests.support.operator.generate import generate
+from tests.support.operator.installation import install
+from tests.support.operator.ledger import Excuse
+from tests.support.operator.play import parse, play
+
+RETRIED_DISCARD = "fail; discard 0; fix; retry 0 --include-discarded"
+SCRIPTS = {
+    "a retried discard survives a restore": (f"backup; {RETRIED_DISCARD}; restore", [1]),
+    "verify accepts a retried discard": (RETRIED_DISCARD, [1]),
+    "what a replay has refused is owed after a restore": ("backup; close; fail; subscribe; replay --all; restore", [1]),
+    "a deploy does not hide what was missed": ("arrive; close; arrive; arrive; subscribe; arrive", [1, 1, 1, 1]),
+    "the advice fetches no earlier result": ("earlier; arrive; close; arrive", [0, 1, 1]),
+    "the advice fetches results of other applications": ("close; arrive other", [1]),
+    "an earlier name outlasts a close": ("arrive; backup; rename; close; subscribe; restore", [1]),
+    "a pruned result is not retried again": (
+        f"{RETRIED_DISCARD}; retention; prune --tasks; retry 0 --include-discarded",
+        [1],
+    ),
+    "a retry waits for the end of a restore": ("fail; backup; fix; restore 0 meddling", [1]),
+}
+"""Each has its history, and the number of rows for each result."""
+
+
+@pytest.fixture(scope="module")
+def installation(mysql, tmp_path_factory):
+    with install(mysql, tmp_path_factory.mktemp("operator")) as installed:
+        yield installed
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_random_history_leaves_each_result_once(installation, seed):
+    outcome = play(installation, generate(seed, 25))
+
+    assert not outcome.failures, outcome.transcript
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("history", "rows"), SCRIPTS.values(), ids=SCRIPTS)
+def test_a_scripted_history_leaves_each_result_once(installation, history, rows):
+    outcome = play(installation, parse(history))
+
+    assert not outcome.failures, outcome.transcript
+    assert outcome.rows == rows, outcome.transcript
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("history", "excuse"),
+    [
+        ("fail; discard 0", Excuse.GIVEN_UP),
+        ("backup; arrive; retention; restore", Excuse.REPORTED_LOST),
+        ("stop; backup_orbit; arrive; restore_orbit", Excuse.FORGOTTEN_BY_ORBIT),
+        ("backup_orbit; arrive; restore_orbit", Excuse.AHEAD_OF_ORBIT),
+    ],
+)
+def test_an_excused_outcome_is_counted(installation, history, excuse):
+    outcome = play(installation, parse(history))
+
+    assert not outcome.failures, outcome.transcript
+    assert outcome.excused == {excuse: 1}

@@ -1,0 +1,18 @@
+"""A model of an operator, who repairs at random, and in the end follows the product's advice.
+
+A *history* is a text such as `backup; fail; discard 0; fix; retry 0 --include-discarded; restore`. It is played on a
+real MySQL, with a separate Orbit and a receiver whose handler inserts one row for each result.
+
+| module      | what it does                                                          |
+| ----------- | --------------------------------------------------------------------- |
+| `generate`  | makes the history of a seed                                           |
+| `steps`     | says what each step does                                              |
+| `advice`    | follows what the product prints                                       |
+| `ledger`    | knows which rows there must be, and which outcomes are excused        |
+| `play`      | plays one history, and judges it                                      |
+| `shrink`    | shortens one that has failed                                          |
+| `site`      | runs the node, the receiver and the commands of one history           |
+| `databases` | has their two databases, with backups                                 |
+| `versions`  | forks processes with the code of a checkout or a commit               |
+| `inside/`   | runs in those processes: the handler, the page's buttons, and timings |
+"""

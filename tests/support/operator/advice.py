@@ -1,0 +1,89 @@
+"""Follow the product's advice word for word. Every command here is taken from its output."""
+
+import json
+import re
+from collections import Counter
+
+from tests.support.operator.ledger import Failure
+
+_MOST_ROUNDS = 8
+_WORD = r"(?:'[^']*'|[^\s'`;,.]|\.(?=\S))+"
+_COMMAND = re.compile(rf"(?:: |[Rr]un `)((?:receiver|orbit) (?!consume)[a-z]{_WORD}(?: {_WORD})*)")
+"""A command follows a colon or "run". It ends with its sentence or clause."""
+
+
+def commands_in(text):
+    return _COMMAND.findall(text)
+
+
+class Adviser:
+    def __init__(self, site, ledger):
+        self._site = site
+        self._ledger = ledger
+        self._followed = Counter()
+
+    def follow_once(self):
+        """Run `status`, and one command that it advises. Return its problems."""
+        status = self._site.run("receiver status")
+        if status.code == 0:
+            return []
+        lines = status.output.splitlines()
+        problems = [line for line in lines if line.startswith(("problem: ", "error: "))] or lines
+        if commands := [found[-1] for problem in problems if (found := commands_in(problem))]:
+            # The first problem comes first, but one whose advice has not helped gives way.
+            self._follow(min(commands, key=self._followed.__getitem__))
+        return problems
+
+    def follow_to_the_end(self):
+        """Return a failure unless `status` comes to exit with 0, with a running receiver that has had enough time."""
+        self._followed.clear()
+        for _ in range(_MOST_ROUNDS):
+            receiver = self._site.start_receiver()
+            self._let_time_pass()
+            problems = self.follow_once()
+            if not problems and self._site.is_receiving:
+                return
+            if not problems:
+                problems = [f"`status` exits with 0, but the receiver ends: {receiver.output.splitlines()[-1]}"]
+                for command in commands_in(receiver.output.splitlines()[-1])[:1]:
+                    self._follow(command)
+        title = re.sub(r"[\d,]*\d", "N", problems[0].partition(". ")[0])
+        yield Failure(f"lasting alarm ({title[:100]})", problems[0])
+
+    def run(self, command):
+        """Run a command, and note if it says that results are lost."""
+        process = self._site.run(command)
+        self._ledger.observe(self._site)
+        if command == "receiver dismiss" and re.search(r"dismissed=[1-9]", process.output):
+            self._ledger.note_reported_loss()
+        return process
+
+    def _let_time_pass(self):
+        self._site.settle()
+        self._site.run_loops()
+        self._site.end_delays()
+        self._site.settle()
+        self._ledger.observe(self._site)
+
+    def _follow(self, line, *, follows_errors=True):
+        self._followed[line] += 1
+        for command in line.split(" && "):
+            if command == "receiver quarantine list":
+                self._decide_about_refusals()
+            elif (process := self.run(command)).code != 0:
+                for advised in commands_in(process.output)[:1] if follows_errors else ():
+                    self._follow(advised, follows_errors=False)
+                return
+
+    def _decide_about_refusals(self):
+        """The advice is to decide about each. The operator wants a result unless its row is there."""
+        listed = self._site.run("receiver quarantine list --json").output
+        for entry in json_lines(listed):
+            result = self._ledger.results[int(entry["key"])]
+            self.run(f"receiver quarantine {'discard' if result.rows else 'retry'} {entry['delivery_id']}")
+
+
+def json_lines(output):
+    """Return the objects that a command has printed, without its log."""
+    objects = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
+    return [found for found in objects if "level" not in found]

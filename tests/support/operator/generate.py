@@ -1,0 +1,88 @@
+"""Make the history of a seed. Each step is more likely when the earlier ones have given it something to work on."""
+
+import random
+
+
+def generate(seed, length, *, can_mix=False):
+    """With `can_mix`, every fourth seed also deploys the old version."""
+    chance = random.Random(seed)
+    is_mixed = can_mix and seed % 4 == 0
+    # Leaving out whole kinds of steps lets the others meet more often.
+    left_out = {name for name, share in _LEFT_OUT.items() if chance.random() < share}
+    steps = ["earlier"] * chance.choice([0, 0, 1, 2]) + ["backup early"] * (chance.random() < 0.1)
+    if is_mixed:
+        steps += chance.choice([[], ["node old"], ["receiver old"], ["node old", "receiver old"]])
+    while len(steps) < length:
+        weights = {name: weight for name, weight in _weights(steps, is_mixed=is_mixed).items() if name not in left_out}
+        (name,) = chance.choices(list(weights), list(weights.values()))
+        steps.append(_with_arguments(name, chance))
+    return steps[:length]
+
+
+_LEFT_OUT = {"backup_orbit": 0.75, "close": 0.35, "retention": 0.5, "rename": 0.5, "pause": 0.5, "crash": 0.5}
+
+
+def _weights(steps, *, is_mixed):
+    names = [step.removeprefix("crash ").split()[0] for step in steps]
+
+    def has(name, *, since=()):
+        """Whether there is such a step, and none of `since` after it."""
+        return next((found for found in reversed(names) if found == name or found in since), None) == name
+
+    is_broken = has("fail", since=["fix"]) or has("spoil", since=["fix"])
+    has_refusal = has("fail") or has("spoil")
+    is_closed = has("close", since=["subscribe", "advice"])
+    is_stopped = any(has(name, since=["start", "subscribe"]) for name in ("stop", "kill"))
+    is_stopped |= bool(steps) and steps[-1].startswith("crash")
+    return {
+        "arrive": 10 if is_closed else 4,
+        "fail": 3 if is_broken else 6,
+        "spoil": 1.5 * has("arrive"),
+        "fix": is_broken * (14 if has("discard", since=["fix"]) else 3),
+        "expire": 2 * is_broken,
+        "wait": 2,
+        "discard": has_refusal * (12 if has("fail", since=["discard", "fix"]) else 2),
+        "retry": has_refusal * (16 if has("discard", since=["retry"]) and not is_broken else 3),
+        "redeliver": 1.5 * has_refusal,
+        "pause": 1,
+        "resume": 6 * has("pause", since=["resume"]),
+        "close": 0 if is_closed else 3,
+        "subscribe": 12 if is_closed else 0.5,
+        "rename": 2,
+        "start": 10 * is_stopped,
+        "stop": 0.7,
+        "kill": 0.7,
+        "crash": 2,
+        "backup": 2 if has("backup") else 12,
+        "restore": has("backup") * (1 if names[-1:] in (["backup"], ["restore"]) else 6),
+        "backup_orbit": 1 if has("backup_orbit") else 5,
+        "restore_orbit": 3 * has("backup_orbit"),
+        "replay": 4,
+        "advice": 4 if is_closed else 1.5,
+        "dismiss": 0.7,
+        "prune": 6 if has("retention", since=["prune"]) else 1,
+        "retention": 4,
+        "node": 3 * is_mixed,
+        "receiver": 3 * is_mixed,
+    }
+
+
+def _with_arguments(name, chance):
+    position = chance.choice([0, 0, 0, 1, 1, 2, 3])
+    anywhere = chance.randrange(8)
+    retries = [f"{position} --include-discarded", f"{position} page"]
+    choices = {
+        "arrive": ["", "", "other"],
+        "fail": ["", "", "", "other"],
+        "spoil": [f"{anywhere}"],
+        "discard": [f"{position}", f"{position}", f"{position} page", f"{position} orbit"],
+        "retry": [*retries, *retries, f"{position}", "--all"],
+        "crash": ["arrive", "redeliver", "replay --all", "advice", *(f"retry {retry}" for retry in retries)],
+        "restore": [f"{position}"] * 3 + [f"{position} running", f"{position} meddling"],
+        "replay": ["--missing", "--all", "--all", f"--since {anywhere}", f"--task {anywhere}"],
+        "prune": ["", "--tasks", "--tasks"],
+        "retention": ["queue", "worker"],
+        "node": ["old", "new"],
+        "receiver": ["old", "new"],
+    }
+    return f"{name} {chance.choice(choices.get(name, ['']))}".strip()

@@ -1,0 +1,3 @@
+from tests.support.operator.inside.calls import main
+
+main()

@@ -1,0 +1,54 @@
+"""What has no command: the dashboard's buttons `retry ID` and `discard ID`, and a pass of a worker's `retention`."""
+
+import asyncio
+import os
+import sys
+from datetime import timedelta
+
+from orbit.mysql.pool import LanePool
+from orbit.sdk import OrbitClient
+from receiver.core.config.retention import Retention
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.repair.results import discard_results, retry_results
+from receiver.core.restore.fence import Fence
+from receiver.core.retention.retention import RetentionJob
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.names import read_names
+from receiver.core.setup.subscribe import with_subscription
+
+REFUSED = 3
+"""The exit code if the product has refused or changed nothing. Python's own is for a fault of this program."""
+
+
+async def _press(change, settings, client, lanes, delivery_id):
+    return await change(client, settings.subscription_id, Quarantine(lanes, **settings.scope), [delivery_id])
+
+
+async def _apply_retention(settings, client, lanes):
+    names = await read_names(lanes, settings.scope, await client.get_subscription(settings.subscription_id))
+    job = RetentionJob(client, lanes, settings, Fence(settings).check, names.others)
+    await job.run_once(Retention(timedelta(), timedelta()))
+    return True
+
+
+async def _call(name, *arguments):
+    settings = await with_subscription(load_consume_settings(os.environ))
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        LanePool(settings.dsn, 2, name="operator") as lanes,
+    ):
+        if name == "retention":
+            return await _apply_retention(settings, client, lanes)
+        change = {"retry": retry_results, "discard": discard_results}[name]
+        return await _press(change, settings, client, lanes, *arguments)
+
+
+def main():
+    try:
+        has_changed = asyncio.run(_call(*sys.argv[1:]))
+    except Exception as error:
+        if not type(error).__module__.startswith(("orbit.", "receiver.")):
+            raise
+        print(f"{type(error).__name__}: {error}", file=sys.stderr, flush=True)
+        has_changed = False
+    os._exit(0 if has_changed else REFUSED)  # Python's clean-up would take longer than the call

@@ -1,0 +1,103 @@
+"""Which rows the user's table must have. It knows what the operator has done and was told, and no product's rule."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple
+
+
+class Excuse(Enum):
+    """Each outcome that is accepted although a result has no row, or a check complains."""
+
+    GIVEN_UP = "an operator has discarded the result, and it was not stored since"
+    REPORTED_LOST = "Orbit had removed the result while it had no row, and `status` or `dismiss` then reported a loss"
+    FORGOTTEN_BY_ORBIT = "the result is newer than the backup to which Orbit's own database was restored"
+    AHEAD_OF_ORBIT = "`verify` reports view_ahead for such a result, as the manual says that it does"
+
+
+class Failure(NamedTuple):
+    """Shrinking keeps the `kind`."""
+
+    kind: str
+    detail: str
+
+
+@dataclass
+class Result:
+    number: int
+    task_id: str
+    event_id: str
+    application: str
+    is_wanted: bool
+    """False for a result from before the first subscription, until the operator asks for it."""
+    rows: int = 0
+    is_in_orbit: bool = True
+    is_forgotten: bool = False
+    delivery_id: str | None = None
+    """The id under which it was last seen to be refused."""
+    excuses: set[Excuse] = field(default_factory=set)
+    """Why it may have no row. They end when it gets one."""
+
+
+class Ledger:
+    def __init__(self):
+        self.results = []
+        self.excused = Counter()
+
+    def observe(self, site):
+        """Note what both databases have now."""
+        rows = Counter(site.database.column("SELECT result FROM bookings"))
+        in_orbit = set(site.orbit_database.column("SELECT event_id FROM events"))
+        refused = dict(site.database.sql("SELECT event_id, delivery_id FROM receiver_quarantine ORDER BY last_seen_at"))
+        refused |= site.orbit_database.sql(
+            "SELECT event_id, delivery_id FROM deliveries WHERE cause IS NOT NULL AND subscription_id = %s",
+            site.subscription_id,
+        )
+        for result in self.results:
+            result.rows = rows[result.number]
+            result.is_in_orbit = result.event_id in in_orbit
+            result.delivery_id = refused.get(result.event_id, result.delivery_id)
+            if result.rows:
+                result.excuses.clear()
+
+    def note_discard(self, result):
+        if not result.rows:
+            result.excuses.add(Excuse.GIVEN_UP)
+
+    def note_reported_loss(self):
+        """The product says "at least", so one report covers all that is beyond repair at this moment."""
+        for result in self.results:
+            if not result.rows and not result.is_in_orbit:
+                result.excuses.add(Excuse.REPORTED_LOST)
+
+    def note_request(self, results):
+        """An operator has replayed these results. A replay only finds earlier ones of its own application."""
+        for result in results:
+            result.is_wanted |= result.is_in_orbit and result.application == "shop"
+
+    def find_surplus(self):
+        """Return the rows that are wrong at any moment."""
+        for result in self.results:
+            if result.rows > 1:
+                yield Failure("doubled row", f"result {result.number} has {result.rows} rows")
+            elif result.rows and not result.is_wanted:
+                yield Failure("unwanted row", f"result {result.number} is from before the first subscription")
+
+    def find_missing(self):
+        """Return the rows that are missing in the end, and count the excused ones."""
+        for result in self.results:
+            if result.is_wanted and not result.rows:
+                excuses = result.excuses | ({Excuse.FORGOTTEN_BY_ORBIT} if result.is_forgotten else set())
+                if excuses:
+                    self.excused[min(excuses, key=list(Excuse).index)] += 1
+                else:
+                    kind = "missing row" if result.is_in_orbit else "unreported loss"
+                    yield Failure(kind, f"result {result.number} has no row")
+
+    def judge_fault(self, fault):
+        """Return the failure for a problem of `verify --platform`, unless it is excused."""
+        result = next((result for result in self.results if result.event_id == fault.get("event_id")), None)
+        if result and result.is_forgotten and fault["problem"] == "view_ahead":
+            self.excused[Excuse.AHEAD_OF_ORBIT] += 1
+        else:
+            yield Failure(f"verify reports {fault['problem']}", f"result {result and result.number}: {fault['detail']}")

@@ -1,0 +1,171 @@
+"""The node, the receiver and the commands of one history."""
+
+import json
+import re
+import shlex
+import signal
+from http.client import HTTPConnection
+from itertools import count
+
+from tests.support.operator.inside import calls, handler
+from tests.support.operator.inside.timings import ALL_LOOPS, FREQUENT_LOOPS
+from tests.support.processes.waiting import wait_until
+
+_DEADLINE_S = 60.0
+_OPEN = "state IN ('PENDING', 'LEASED')"
+_UNDER_WAY = f"""
+    SELECT COUNT(*) FROM deliveries JOIN subscriptions USING (subscription_id)
+    WHERE subscription_id = %s AND enabled AND {_OPEN}
+      AND (state = 'PENDING' OR lease_until < UTC_TIMESTAMP(6) + INTERVAL 40 SECOND)
+"""
+"""A consumer's lease lasts 30 s. A longer one is a delay, which only `end_delays` ends."""
+
+
+class Site:
+    """`code` says which version the next node, and the next receiver or command, gets."""
+
+    def __init__(self, installation, databases, folder):
+        self.orbit_database, self.database = databases
+        self.name = "first"
+        self.code = {"node": "new", "receiver": "new"}
+        self.transcript = []
+        self._installation = installation
+        self._folder = folder
+        self._numbers = count()
+        self._port = 0
+        self._node = None
+        self._receiver = None
+        self._rounds = folder / "rounds"
+        self._rounds.touch()
+
+    def close(self):
+        for process in (self._receiver, self._node):
+            if process is not None:
+                process.end(signal.SIGKILL)
+
+    def switch(self, name):
+        """A file that the handler looks for."""
+        return self._folder / name
+
+    def fix_handler(self):
+        for switch in self._folder.glob("broken-*"):
+            switch.unlink()
+
+    def run(self, command, **variables):
+        """Run a command of `receiver`, `orbit` or `orbit-admin`, and return the ended process."""
+        program, *arguments = shlex.split(command)
+        return self._finish(command, self._start("receiver", [f"cmd/{program}", *arguments], variables))
+
+    def call(self, *arguments):
+        """Run a function of `inside/calls.py`. Return whether it has changed something."""
+        process = self._start("receiver", ["-m", "tests.support.operator.inside", *arguments], {})
+        self._finish(f"(call) {shlex.join(arguments)}", process)
+        assert process.code in {0, calls.REFUSED}, process.output
+        return process.code == 0
+
+    def start_node(self):
+        node = self._node = self._start("node", ["cmd/orbit", "serve", "--listen", f"127.0.0.1:{self._port}"], {})
+        self._wait(lambda: "orbit_listening=" in node.output or node.has_ended(), "the node to listen")
+        assert not node.has_ended(), node.output
+        self._port = int(re.search(r"orbit_listening=\S+:(\d+)", node.output)[1])
+
+    def stop_node(self):
+        self._node.end(signal.SIGKILL)
+        self._port = 0  # another history may take it meanwhile
+
+    @property
+    def is_receiving(self):
+        return self._receiver is not None and not self._receiver.has_ended()
+
+    def start_receiver(self):
+        """Start `receiver consume` unless it runs. Return its process, which has ended if the start was refused."""
+        if not self.is_receiving:
+            process = self._start("receiver", ["cmd/receiver", "consume"], {"ROUNDS": str(self._rounds)})
+            self._receiver = process
+            self._wait(lambda: '"consuming"' in process.output or process.has_ended(), "the receiver to start")
+            self.transcript.append(f"$ receiver consume &\n{process.output if process.has_ended() else ''}")
+        return self._receiver
+
+    def stop_receiver(self, which=signal.SIGTERM):
+        if self._receiver is not None:
+            self._receiver.end(which)
+            self._receiver = None
+            self._end_leases("spent = 0 AND lease_until < UTC_TIMESTAMP(6) + INTERVAL 40 SECOND")
+
+    def run_loops(self, *, only_frequent=False):
+        """Let the running receiver's periodic loops make one round."""
+        if self.is_receiving:
+            before = self._rounds.read_text()
+            self._receiver.send(FREQUENT_LOOPS if only_frequent else ALL_LOOPS)
+            self._wait(lambda: self._rounds.read_text() != before or not self.is_receiving, "a round of the loops")
+
+    def settle(self):
+        """Wait until a running receiver has decided about each result that is due."""
+        self._wait(
+            lambda: not self.is_receiving or self.orbit_database.column(_UNDER_WAY, self.subscription_id) == [0],
+            "the receiver to take what is due",
+        )
+        if not self.is_receiving:
+            self.stop_receiver()  # if it has crashed, it has left leases
+
+    def end_delays(self):
+        """Let hours pass for the deliveries."""
+        self._end_leases("lease_until > UTC_TIMESTAMP(6) + INTERVAL 40 SECOND")
+
+    @property
+    def subscription_id(self):
+        """The newest subscription, or an empty text."""
+        newest = "SELECT subscription_id FROM subscriptions ORDER BY created_at DESC LIMIT 1"
+        return "".join(self.orbit_database.column(newest))
+
+    def make_result(self, key, application):
+        """Submit a task and cancel it, which needs no worker. Return the ids of the task and its result."""
+        credentials = json.loads(self._installation.credentials_file(application).read_text())
+        task = {"handler": "book", "handler_version": "v1", "payload_version": "v1", "payload": {}}
+        answer = self._post("/v1/tasks", task | {"queue_id": credentials["queue_id"]}, credentials, key)
+        task_id = answer["task"]["task_id"]
+        self._post(f"/v1/tasks/{task_id}/cancel", {}, credentials, key)
+        newest = "SELECT event_id FROM events WHERE task_id = %s ORDER BY task_version DESC LIMIT 1"
+        return task_id, *self.orbit_database.column(newest, task_id)
+
+    def _post(self, path, content, credentials, key):
+        headers = {
+            "Authorization": f"Bearer {credentials['token']}",
+            "Content-Type": "application/json",
+            "Idempotency-Key": key,
+        }
+        connection = HTTPConnection("127.0.0.1", self._port, timeout=_DEADLINE_S)
+        try:
+            connection.request("POST", path, json.dumps(content), headers)
+            answer = connection.getresponse()
+            text = answer.read()
+        finally:
+            connection.close()
+        assert answer.status in {200, 201}, text
+        return json.loads(text)
+
+    def _end_leases(self, condition):
+        ending = f"UPDATE deliveries SET lease_until = UTC_TIMESTAMP(3) WHERE state = 'LEASED' AND {condition}"
+        self.orbit_database.sql(ending)
+
+    def _start(self, role, arguments, variables):
+        settings = {
+            "ORBIT_URL": f"http://127.0.0.1:{self._port}",
+            "ORBIT_CREDENTIALS_FILE": str(self._installation.credentials_file("shop")),
+            "ORBIT_MYSQL_DSN": self.orbit_database.dsn.render(),
+            "ORBIT_RECEIVER_DSN": self.database.dsn.render(),
+            "ORBIT_RECEIVER_PRUNE_DSN": self.database.dsn.render(),
+            "RECEIVER_NAME": self.name,
+            "RECEIVER_HANDLER": f"{handler.__name__}:on_result",
+            "SWITCHES": str(self._folder),
+        }
+        log = self._folder / f"{next(self._numbers):03}-{arguments[1]}.log"
+        return self._installation.versions[self.code[role]].start(arguments, settings | variables, log)
+
+    def _finish(self, command, process):
+        process.wait()
+        self.transcript.append(f"$ {command}\n{process.output}[exit {process.code}]")
+        return process
+
+    def _wait(self, condition, what):
+        wait_until(condition, what, deadline_s=_DEADLINE_S)

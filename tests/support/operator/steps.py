@@ -1,0 +1,268 @@
+"""What each step of a history does. A step is the name of a method here, with its arguments.
+
+Any step is allowed at any time, and does nothing if it has nothing to work on. So a history stays valid when it is
+shrunk. For the same reason, results are chosen by their position, where 0 is the newest.
+"""
+
+import signal
+from datetime import UTC, datetime
+
+from tests.support.operator.advice import Adviser
+from tests.support.operator.ledger import Result
+
+_BEFORE_SUBSCRIBING = ("earlier", "backup early", "node", "receiver")
+"""The first other step makes the first subscription, and starts the receiver."""
+
+
+class Operator:
+    def __init__(self, site, ledger):
+        self.adviser = Adviser(site, ledger)
+        self._site = site
+        self._ledger = ledger
+        self._has_subscribed = False
+        self._backups = []
+        self._orbit_backup = None
+        self._times = []
+        """A time just before each result."""
+
+    def take(self, step):
+        if not self._has_subscribed and not step.startswith(_BEFORE_SUBSCRIBING):
+            self.subscribe()
+        self._site.transcript.append(f"\n# {step}")
+        name, *arguments = step.split()
+        getattr(self, name)(*arguments)
+        self._settle()
+
+    # Results
+
+    def earlier(self):
+        """A result from before the first subscription, which older code has dealt with."""
+        if not self._has_subscribed:
+            self.arrive()
+
+    def arrive(self, application="shop"):
+        number = len(self._ledger.results)
+        self._times.append(datetime.now(UTC))
+        task_id, event_id = self._site.make_result(str(number), application)
+        self._ledger.results.append(Result(number, task_id, event_id, application, is_wanted=self._has_subscribed))
+
+    def fail(self, application="shop"):
+        """A result arrives for which the handler fails, until `fix`."""
+        self._site.switch(f"broken-{len(self._ledger.results)}").touch()
+        self.arrive(application)
+
+    def spoil(self, position):
+        """The handler begins to fail for an existing result, which a replay may then meet."""
+        if result := _choose(self._ledger.results, position):
+            self._site.switch(f"broken-{result.number}").touch()
+
+    def fix(self):
+        self._site.fix_handler()
+
+    def expire(self):
+        """The failed results get their last attempt."""
+        self._site.orbit_database.sql(
+            "UPDATE deliveries SET attempts = GREATEST(attempts, attempt_budget - 1)"
+            " WHERE state = 'LEASED' AND cause IS NOT NULL"
+        )
+        self._site.end_delays()
+
+    def wait(self):
+        """Hours pass."""
+        self._site.run_loops()
+        self._site.end_delays()
+
+    # Refused results
+
+    def discard(self, position, way="command"):
+        """The way is `command`, `page` or `orbit`."""
+        if result := self._choose_refused(position):
+            if way == "page":
+                is_done = self._site.call("discard", result.delivery_id)
+            else:
+                command = "orbit sub discard" if way == "orbit" else "receiver quarantine discard"
+                is_done = self._site.run(f"{command} {result.delivery_id}").code == 0
+            if is_done:
+                self._ledger.note_discard(result)
+
+    def retry(self, position, way=""):
+        """The position can be `--all`. The way can be `page` or `--include-discarded`."""
+        if position == "--all":
+            self._site.run("receiver quarantine retry --all")
+        elif (result := self._choose_refused(position)) and way == "page":
+            self._site.call("retry", result.delivery_id)
+            self._site.run_loops(only_frequent=True)
+        elif result:
+            self._site.run(f"receiver quarantine retry {result.delivery_id} {way}")
+
+    def redeliver(self):
+        self._site.run("receiver quarantine redeliver")
+
+    # The subscription
+
+    def pause(self):
+        self._site.run(f"orbit sub pause {self._site.subscription_id}")
+
+    def resume(self):
+        self._site.run(f"orbit sub resume {self._site.subscription_id}")
+
+    def close(self):
+        self._site.run(f"orbit sub close {self._site.subscription_id} --yes")
+        self._site.stop_receiver()  # it would end by itself, but only within 30 s
+
+    def subscribe(self):
+        """A deploy, whose script ignores what `init` prints."""
+        self._has_subscribed = True
+        self._site.run("receiver init --subscribe")
+        self._site.start_receiver()
+
+    def rename(self):
+        was_receiving, before = self._stop_receiver(), self._site.name
+        self._site.name = f"{before}-x"
+        if not self._bind():
+            self._site.name = before
+        self._start_if(was_receiving)
+
+    # Processes
+
+    def start(self):
+        self._site.start_receiver()
+
+    def stop(self):
+        self._site.stop_receiver()
+
+    def kill(self):
+        self._site.stop_receiver(signal.SIGKILL)
+
+    def crash(self, *step):
+        """Take a step in which each process dies as soon as it has stored a result."""
+        self._site.switch("crash").touch()
+        self.take(" ".join(step))
+        self._site.switch("crash").unlink()
+
+    def node(self, version):
+        """Deploy the `old` or the `new` version of Orbit."""
+        if self._site.code["node"] != version:
+            was_receiving = self._stop_receiver()
+            self._site.stop_node()
+            self._site.code["node"] = version
+            self._site.start_node()
+            self._start_if(was_receiving)
+
+    def receiver(self, version):
+        """Deploy the `old` or the `new` version of the receiver, with its commands and its page."""
+        if self._site.code["receiver"] != version:
+            was_receiving = self._stop_receiver()
+            self._site.code["receiver"] = version
+            self._start_if(was_receiving)
+
+    # Backups
+
+    def backup(self, _when=""):
+        """With `early`, it can be from before the first subscription."""
+        self._backups.append(self._site.database.back_up())
+
+    def restore(self, position="0", way="stopped"):
+        """Load a backup of the receiver's database, and replay.
+
+        The way `stopped` is the manual's. With `running`, the receiver is left running, and pauses. With `meddling`,
+        somebody also retries all refused results while the user's table is loaded, and the inbox is not.
+        """
+        if (backup := _choose(self._backups, position)) is None:
+            return
+        was_receiving = self._site.is_receiving
+        if way == "stopped":
+            self._site.stop_receiver()
+        self._run_loops()  # the fence is then higher than the backup's
+        self._site.database.load({table: rows for table, rows in backup.items() if table < "receiver_"})
+        self._site.run_loops()
+        if way == "meddling" and self._site.is_receiving:
+            self._site.run("receiver quarantine retry --all")
+        self._site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
+        self._ledger.observe(self._site)
+        self._site.run("receiver replay --missing")
+        self._start_if(was_receiving)
+
+    def backup_orbit(self):
+        self._orbit_backup = (self._site.orbit_database.back_up(), self._site.name, len(self._ledger.results))
+
+    def restore_orbit(self):
+        """Follow the manual, and repeat a rename that Orbit has forgotten."""
+        if self._orbit_backup is None:
+            return
+        backup, name, known = self._orbit_backup
+        was_receiving = self._stop_receiver()
+        self._site.stop_node()
+        self._site.orbit_database.load(backup)
+        self._site.orbit_database.reset_counters()
+        self._site.start_node()
+        for result in self._ledger.results[known:]:
+            result.is_forgotten = True
+        if name != self._site.name:
+            self._bind()
+        self._site.run("receiver replay --missing")
+        self._start_if(was_receiving)
+
+    # Other repairs
+
+    def replay(self, option, position="0"):
+        """`--since` and `--task` take the position of a result."""
+        results = self._ledger.results
+        chosen = _choose(results, position)
+        if option in {"--since", "--task"} and chosen is None:
+            return
+        if option == "--since":
+            option, results = f"--since {self._times[chosen.number].isoformat()}", results[chosen.number :]
+        elif option == "--task":
+            option, results = f"--task {chosen.task_id}", [chosen]
+        process = self._site.run(f"receiver replay {option}")
+        if option != "--missing" and ("applied=" in process.output or process.code == -signal.SIGKILL):
+            self._ledger.note_request(results)
+
+    def advice(self):
+        """Follow one piece of advice of `status`."""
+        self.adviser.follow_once()
+
+    def dismiss(self):
+        self.adviser.run("receiver dismiss")
+
+    def prune(self, option=""):
+        self._site.run(f"receiver prune --older-than 1d {option}")
+
+    def retention(self, whose="queue"):
+        """Remove all that can be removed, by the retention of the `queue`, or that of a running `worker`."""
+        if whose == "queue":
+            self._site.orbit_database.sql("UPDATE queues SET retention_days = 1")
+            process = self._site.run("orbit-admin prune")
+            assert process.code == 0, process.output
+            self._site.orbit_database.sql("UPDATE queues SET retention_days = NULL")
+        elif self._site.is_receiving:
+            self._site.call("retention")
+
+    def _run_loops(self):
+        self._site.run_loops()
+        self._settle()
+
+    def _settle(self):
+        self._site.settle()
+        self._ledger.observe(self._site)
+
+    def _choose_refused(self, position):
+        """The operator remembers each delivery that has ever failed."""
+        return _choose([result for result in self._ledger.results if result.delivery_id], position)
+
+    def _bind(self):
+        return self._site.run("receiver bind", ORBIT_SUBSCRIPTION_ID=self._site.subscription_id).code == 0
+
+    def _stop_receiver(self):
+        was_receiving = self._site.is_receiving
+        self._site.stop_receiver()
+        return was_receiving
+
+    def _start_if(self, was_receiving):
+        if was_receiving:
+            self._site.start_receiver()
+
+
+def _choose(items, position):
+    return items[-1 - int(position) % len(items)] if items else None
