@@ -37,7 +37,7 @@ def play(installation, steps):
         try:
             site.start_node()
             failures = list(_find_failures(site, ledger, steps))
-        except AssertionError as error:
+        except (AssertionError, TimeoutError) as error:
             failures = [Failure("stuck", str(error))]
     if failures:
         site.transcript.append(f"\nthe logs are in {folder}")

@@ -7,8 +7,9 @@ import signal
 from http.client import HTTPConnection
 from itertools import count
 
-from tests.support.operator.inside import calls, handler
+from tests.support.operator.inside import handler
 from tests.support.operator.inside.timings import ALL_LOOPS, FREQUENT_LOOPS
+from tests.support.operator.versions import Shell
 from tests.support.processes.waiting import wait_until
 
 _DEADLINE_S = 60.0
@@ -35,10 +36,13 @@ class Site:
         self._port = 0
         self._node = None
         self._receiver = None
+        self._shells = {name: Shell(version) for name, version in installation.versions.items()}
         self._rounds = folder / "rounds"
         self._rounds.touch()
 
     def close(self):
+        for shell in self._shells.values():
+            shell.close()
         for process in (self._receiver, self._node):
             if process is not None:
                 process.end(signal.SIGKILL)
@@ -52,16 +56,16 @@ class Site:
             switch.unlink()
 
     def run(self, command, **variables):
-        """Run a command of `receiver`, `orbit` or `orbit-admin`, and return the ended process."""
-        program, *arguments = shlex.split(command)
-        return self._finish(command, self._start("receiver", [f"cmd/{program}", *arguments], variables))
+        """Run a command of `receiver`, `orbit` or `orbit-admin`. Return its exit code and its output."""
+        arguments = shlex.split(command)
+        ended = self._shells[self.code["receiver"]].run(arguments, self._settings() | variables, self._log(arguments))
+        self.transcript.append(f"$ {command}\n{ended.output}[exit {ended.code}]")
+        assert "error: unexpected" not in ended.output, f"{command}: {ended.output}"
+        return ended
 
     def call(self, *arguments):
         """Run a function of `inside/calls.py`. Return whether it has changed something."""
-        process = self._start("receiver", ["-m", "tests.support.operator.inside", *arguments], {})
-        self._finish(f"(call) {shlex.join(arguments)}", process)
-        assert process.code in {0, calls.REFUSED}, process.output
-        return process.code == 0
+        return self.run(shlex.join(["call", *arguments])).code == 0
 
     def start_node(self):
         node = self._node = self._start("node", ["cmd/orbit", "serve", "--listen", f"127.0.0.1:{self._port}"], {})
@@ -149,7 +153,14 @@ class Site:
         self.orbit_database.sql(ending)
 
     def _start(self, role, arguments, variables):
-        settings = {
+        version = self._installation.versions[self.code[role]]
+        return version.start(arguments, self._settings() | variables, self._log(arguments))
+
+    def _log(self, arguments):
+        return self._folder / f"{next(self._numbers):03}-{arguments[1]}.log"
+
+    def _settings(self):
+        return {
             "ORBIT_URL": f"http://127.0.0.1:{self._port}",
             "ORBIT_CREDENTIALS_FILE": str(self._installation.credentials_file("shop")),
             "ORBIT_MYSQL_DSN": self.orbit_database.dsn.render(),
@@ -159,13 +170,6 @@ class Site:
             "RECEIVER_HANDLER": f"{handler.__name__}:on_result",
             "SWITCHES": str(self._folder),
         }
-        log = self._folder / f"{next(self._numbers):03}-{arguments[1]}.log"
-        return self._installation.versions[self.code[role]].start(arguments, settings | variables, log)
-
-    def _finish(self, command, process):
-        process.wait()
-        self.transcript.append(f"$ {command}\n{process.output}[exit {process.code}]")
-        return process
 
     def _wait(self, condition, what):
         wait_until(condition, what, deadline_s=_DEADLINE_S)

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.compat.releases import extract
 from tests.support.checkout import ROOT
@@ -62,14 +63,48 @@ class Version:
         self._root = root
         self._server = server
 
-    def start(self, arguments, variables, log):
+    def start(self, arguments, variables, log, stdin=None):
         """Start `python ARGUMENTS`, in the way that `fork_server.py` describes."""
         link, far_link = socket.socketpair()
         with far_link, Path(os.devnull).open() as nothing, log.open("a") as output:
-            socket.send_fds(self._server, [b"."], [far_link.fileno(), nothing.fileno(), *[output.fileno()] * 2])
+            streams = (stdin or nothing, output, output)
+            socket.send_fds(self._server, [b"."], [file.fileno() for file in (far_link, *streams)])
         request = {"arguments": arguments, "env": variables, "cwd": str(self._root)}
         link.sendall(json.dumps(request).encode() + b"\n")
         return Process(link, log)
+
+
+class Ended(NamedTuple):
+    code: int
+    output: str
+
+
+class Shell:
+    """A process of `inside/shell.py`. If a command crashes it, the next one gets a new process."""
+
+    def __init__(self, version):
+        self._version = version
+        self._process = None
+        self._link = None
+
+    def run(self, arguments, variables, log):
+        if self._process is None:
+            self._link, far_link = socket.socketpair()
+            self._link.settimeout(DEADLINE_S)
+            with far_link:
+                self._process = self._version.start(["-m", "tests.support.operator.inside.shell"], {}, log, far_link)
+        self._link.sendall(json.dumps({"arguments": arguments, "env": variables, "log": str(log)}).encode() + b"\n")
+        if answer := self._link.recv(16):
+            return Ended(int(answer), log.read_text())
+        code = self._process.wait().code
+        self.close()
+        return Ended(code, log.read_text())
+
+    def close(self):
+        if self._process is not None:
+            self._process.end(signal.SIGKILL)
+            self._link.close()
+            self._process = None
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from receiver.core.setup.names import read_names
 from receiver.core.setup.subscribe import with_subscription
 
 REFUSED = 3
-"""The exit code if the product has refused or changed nothing. Python's own is for a fault of this program."""
+"""The exit code if the product has refused or changed nothing. With 1, this program has a fault."""
 
 
 async def _press(change, settings, client, lanes, delivery_id):
@@ -51,4 +51,4 @@ def main():
             raise
         print(f"{type(error).__name__}: {error}", file=sys.stderr, flush=True)
         has_changed = False
-    os._exit(0 if has_changed else REFUSED)  # Python's clean-up would take longer than the call
+    raise SystemExit(0 if has_changed else REFUSED)

@@ -10,10 +10,12 @@ import receiver
 from tests.support.operator.inside import handler, timings
 from tests.support.processes.fork_server import PRELOADED, next_child, run
 
+_MORE = ("orbit.server.run.cli", "tests.support.operator.inside.calls")
+
 if __name__ == "__main__":
     # Python would silently take the installed code instead.
     assert all(Path(package.__file__).is_relative_to(Path.cwd()) for package in (orbit, receiver))
-    for name in (*PRELOADED, "tests.support.operator.inside.calls"):
+    for name in (*PRELOADED, *_MORE):
         with suppress(ModuleNotFoundError):  # another version has other modules
             importlib.import_module(name)
     timings.install()

@@ -1,3 +1,0 @@
-from tests.support.operator.inside.calls import main
-
-main()
