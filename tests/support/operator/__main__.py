@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import tempfile
 import time
 from collections import Counter, defaultdict
@@ -38,6 +39,7 @@ def main(*, first, count, steps, jobs, beside, code, shrunk, given):
     histories = {f"history {number}": parse(text) for number, text in enumerate(given)} or {
         f"seed {seed}": generate(seed, steps, can_mix=bool(beside)) for seed in range(first, first + count)
     }
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # or the nodes and receivers would stay
     os.environ[CACHE_VARIABLE] = str(cache_in_memory(cache_root(os.environ)))
     folder = Path(tempfile.mkdtemp(prefix="operator-"))
     with (

@@ -50,12 +50,12 @@ class Adviser:
         title = re.sub(r"[\d,]*\d", "N", problems[0].partition(". ")[0])
         yield Failure(f"lasting alarm ({title[:100]})", problems[0])
 
-    def run(self, command):
+    def run(self, command, *, was_advised=True):
         """Run a command, and note if it says that results are lost."""
         process = self._site.run(command)
         self._ledger.observe(self._site)
-        if command == "receiver dismiss" and re.search(r"dismissed=[1-9]", process.output):
-            self._ledger.note_reported_loss()
+        if command == "receiver dismiss" and process.code == 0:
+            self._ledger.note_dismissal(process.output, was_advised=was_advised)
         return process
 
     def _let_time_pass(self):

@@ -11,6 +11,12 @@ class Excuse(Enum):
 
     GIVEN_UP = "an operator has discarded the result, and it was not stored since"
     REPORTED_LOST = "Orbit had removed the result while it had no row, and `status` or `dismiss` then reported a loss"
+    DISMISSED_GAP = "an operator has dismissed what a closed subscription had missed, instead of fetching it"
+    RETRY_OF_REMOVED = "a restore has undone the retry of a discarded result whose task Orbit had removed before"
+    RETRY_CRASHED = "a restore has undone the retry of a discarded result, which had died before Orbit was told"
+    RETRY_BY_OLD_CODE = "a restore has undone the retry of a discarded result, which the old release cannot record"
+    RETRY_FORGOTTEN_BY_ORBIT = "restores of both databases have undone the retry of a discarded result"
+    STORED_BUT_DISCARDED = "`orbit sub discard` or the old release has discarded a stored result just before a restore"
     FORGOTTEN_BY_ORBIT = "the result is newer than the backup to which Orbit's own database was restored"
     AHEAD_OF_ORBIT = "`verify` reports view_ahead for such a result, as the manual says that it does"
 
@@ -33,6 +39,11 @@ class Result:
     rows: int = 0
     is_in_orbit: bool = True
     is_forgotten: bool = False
+    was_discarded: bool = False
+    was_missed: bool = False
+    """Whether it has had no row while the subscription was closed."""
+    why_untold: Excuse | None = None
+    """Why Orbit cannot know yet that it is stored in spite of its discard."""
     delivery_id: str | None = None
     """The id under which it was last seen to be refused."""
     excuses: set[Excuse] = field(default_factory=set)
@@ -53,22 +64,51 @@ class Ledger:
             "SELECT event_id, delivery_id FROM deliveries WHERE cause IS NOT NULL AND subscription_id = %s",
             site.subscription_id,
         )
+        acknowledged = site.orbit_database.column(
+            "SELECT event_id FROM deliveries WHERE state = 'ACKED' AND subscription_id = %s", site.subscription_id
+        )
+        is_closed = site.is_closed
         for result in self.results:
-            result.rows = rows[result.number]
+            had_row, result.rows = result.rows, rows[result.number]
             result.is_in_orbit = result.event_id in in_orbit
             result.delivery_id = refused.get(result.event_id, result.delivery_id)
+            result.was_missed |= is_closed and not result.rows
             if result.rows:
                 result.excuses.clear()
+            if result.event_id in acknowledged:
+                result.why_untold = None
+            elif result.was_discarded and result.rows and not had_row:
+                result.why_untold = _explain_untold(result, site) or result.why_untold
 
-    def note_discard(self, result):
+    def note_discard(self, result, *, is_blind):
+        """A discard `is_blind` if it does not look whether the result is stored."""
         if not result.rows:
+            result.was_discarded = True
             result.excuses.add(Excuse.GIVEN_UP)
+        elif is_blind:
+            result.why_untold = Excuse.STORED_BUT_DISCARDED
 
-    def note_reported_loss(self):
-        """The product says "at least", so one report covers all that is beyond repair at this moment."""
+    def note_time_to_report(self):
+        """A receiver has run for long enough to tell Orbit of each retry."""
         for result in self.results:
-            if not result.rows and not result.is_in_orbit:
+            if result.rows and result.is_in_orbit:
+                result.why_untold = None
+
+    def note_orbit_restored(self, known):
+        """Orbit's backup has only the first `known` results."""
+        for result in self.results:
+            result.is_forgotten |= result.number >= known
+            if result.was_discarded:
+                result.why_untold = Excuse.RETRY_FORGOTTEN_BY_ORBIT
+
+    def note_dismissal(self, output, *, was_advised):
+        """The product says "at least", so one report covers all of its kind at this moment."""
+        for result in self.results:
+            is_in_gap = result.was_missed and "closed" in output
+            if not result.rows and not result.is_in_orbit and (is_in_gap or "lost results" in output):
                 result.excuses.add(Excuse.REPORTED_LOST)
+            elif not result.rows and is_in_gap and not was_advised and "not dismissed" not in output:
+                result.excuses.add(Excuse.DISMISSED_GAP)
 
     def note_request(self, results):
         """An operator has replayed these results. A replay only finds earlier ones of its own application."""
@@ -87,8 +127,8 @@ class Ledger:
         """Return the rows that are missing in the end, and count the excused ones."""
         for result in self.results:
             if result.is_wanted and not result.rows:
-                excuses = result.excuses | ({Excuse.FORGOTTEN_BY_ORBIT} if result.is_forgotten else set())
-                if excuses:
+                forgotten = Excuse.FORGOTTEN_BY_ORBIT if result.is_forgotten else None
+                if excuses := {*result.excuses, result.why_untold, forgotten} - {None}:
                     self.excused[min(excuses, key=list(Excuse).index)] += 1
                 else:
                     kind = "missing row" if result.is_in_orbit else "unreported loss"
@@ -101,3 +141,11 @@ class Ledger:
             self.excused[Excuse.AHEAD_OF_ORBIT] += 1
         else:
             yield Failure(f"verify reports {fault['problem']}", f"result {result and result.number}: {fault['detail']}")
+
+
+def _explain_untold(result, site):
+    if not result.is_in_orbit:
+        return Excuse.RETRY_OF_REMOVED
+    if site.has_old_code:
+        return Excuse.RETRY_BY_OLD_CODE
+    return Excuse.RETRY_CRASHED if site.switch("crash").exists() else None

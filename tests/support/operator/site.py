@@ -122,6 +122,15 @@ class Site:
         newest = "SELECT subscription_id FROM subscriptions ORDER BY created_at DESC LIMIT 1"
         return "".join(self.orbit_database.column(newest))
 
+    @property
+    def is_closed(self):
+        budget = "SELECT attempt_budget FROM subscriptions WHERE subscription_id = %s"
+        return self.orbit_database.column(budget, self.subscription_id) == [0]
+
+    @property
+    def has_old_code(self):
+        return "old" in self.code.values()
+
     def make_result(self, key, application):
         """Submit a task and cancel it, which needs no worker. Return the ids of the task and its result."""
         credentials = json.loads(self._installation.credentials_file(application).read_text())

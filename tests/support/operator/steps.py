@@ -69,7 +69,10 @@ class Operator:
 
     def wait(self):
         """Hours pass."""
-        self._site.run_loops()
+        for _ in range(2):  # a loop may pause in the middle of its work
+            self._site.run_loops()
+        if self._site.is_receiving and not self._site.has_old_code:
+            self._ledger.note_time_to_report()
         self._site.end_delays()
 
     # Refused results
@@ -83,7 +86,7 @@ class Operator:
                 command = "orbit sub discard" if way == "orbit" else "receiver quarantine discard"
                 is_done = self._site.run(f"{command} {result.delivery_id}").code == 0
             if is_done:
-                self._ledger.note_discard(result)
+                self._ledger.note_discard(result, is_blind=way == "orbit" or self._site.has_old_code)
 
     def retry(self, position, way=""):
         """The position can be `--all`. The way can be `page` or `--include-discarded`."""
@@ -196,8 +199,7 @@ class Operator:
         self._site.orbit_database.load(backup)
         self._site.orbit_database.reset_counters()
         self._site.start_node()
-        for result in self._ledger.results[known:]:
-            result.is_forgotten = True
+        self._ledger.note_orbit_restored(known)
         if name != self._site.name:
             self._bind()
         self._site.run("receiver replay --missing")
@@ -224,7 +226,7 @@ class Operator:
         self.adviser.follow_once()
 
     def dismiss(self):
-        self.adviser.run("receiver dismiss")
+        self.adviser.run("receiver dismiss", was_advised=False)
 
     def prune(self, option=""):
         self._site.run(f"receiver prune --older-than 1d {option}")

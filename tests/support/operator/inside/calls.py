@@ -8,9 +8,9 @@ from datetime import timedelta
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.core.config.retention import Retention
+from receiver.core.consume.database import open_database
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.repair.results import discard_results, retry_results
-from receiver.core.restore.fence import Fence
 from receiver.core.retention.retention import RetentionJob
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.names import read_names
@@ -26,8 +26,9 @@ async def _press(change, settings, client, lanes, delivery_id):
 
 async def _apply_retention(settings, client, lanes):
     names = await read_names(lanes, settings.scope, await client.get_subscription(settings.subscription_id))
-    job = RetentionJob(client, lanes, settings, Fence(settings).check, names.others)
-    await job.run_once(Retention(timedelta(), timedelta()))
+    async with open_database(settings) as database:
+        job = RetentionJob(client, lanes, settings, database.fence.check, names.others)
+        await job.run_once(Retention(timedelta(), timedelta()))
     return True
 
 
