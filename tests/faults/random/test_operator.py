@@ -21,6 +21,14 @@ SCRIPTS = {
         [1],
     ),
     "a retry waits for the end of a restore": ("fail; backup; fix; restore 0 meddling", [1]),
+    "a receiver reports a retry that has died": (
+        "backup; fail; discard 0; fix; crash retry 0 --include-discarded; wait; restore",
+        [1],
+    ),
+    "a pruned result that a restored Orbit sends again can be settled": (
+        "stop; arrive; backup_orbit; start; retention worker; restore_orbit",
+        [1],
+    ),
 }
 """Each has its history, and the number of rows for each result."""
 
@@ -53,6 +61,9 @@ def test_a_scripted_history_leaves_each_result_once(installation, history, rows)
     [
         ("fail; discard 0", Excuse.GIVEN_UP),
         ("backup; arrive; retention; restore", Excuse.REPORTED_LOST),
+        ("close; arrive; subscribe; dismiss", Excuse.DISMISSED_GAP),
+        ("backup; fail; discard 0; retention; fix; retry 0 --include-discarded; restore", Excuse.RETRY_OF_REMOVED),
+        ("backup; fail; discard 0; fix; crash retry 0 --include-discarded; restore", Excuse.RETRY_CRASHED),
         ("stop; backup_orbit; arrive; restore_orbit", Excuse.FORGOTTEN_BY_ORBIT),
         ("backup_orbit; arrive; restore_orbit", Excuse.AHEAD_OF_ORBIT),
     ],

@@ -16,6 +16,13 @@ def commands_in(text):
     return _COMMAND.findall(text)
 
 
+def _command_for(problem):
+    # Only the list says what such a cause is. A failing handler has other advice, and is fixed before the end.
+    if unknown_cause := re.search(r"`(receiver quarantine list)` has the details\. Remove the cause", problem):
+        return unknown_cause[1]
+    return next(reversed(commands_in(problem)), None)
+
+
 class Adviser:
     def __init__(self, site, ledger):
         self._site = site
@@ -29,7 +36,7 @@ class Adviser:
             return []
         lines = status.output.splitlines()
         problems = [line for line in lines if line.startswith(("problem: ", "error: "))] or lines
-        if commands := [found[-1] for problem in problems if (found := commands_in(problem))]:
+        if commands := [command for problem in problems if (command := _command_for(problem))]:
             # The first problem comes first, but one whose advice has not helped gives way.
             self._follow(min(commands, key=self._followed.__getitem__))
         return problems
@@ -56,6 +63,8 @@ class Adviser:
         self._ledger.observe(self._site)
         if command == "receiver dismiss" and process.code == 0:
             self._ledger.note_dismissal(process.output, was_advised=was_advised)
+        elif command == "receiver replay --all" and self._site.code["receiver"] == "old":
+            self._ledger.note_old_advice()
         return process
 
     def _let_time_pass(self):

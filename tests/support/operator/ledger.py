@@ -17,6 +17,8 @@ class Excuse(Enum):
     RETRY_BY_OLD_CODE = "a restore has undone the retry of a discarded result, which the old release cannot record"
     RETRY_FORGOTTEN_BY_ORBIT = "restores of both databases have undone the retry of a discarded result"
     STORED_BUT_DISCARDED = "`orbit sub discard` or the old release has discarded a stored result just before a restore"
+    REPLAY_BY_OLD_CODE = "a restore has undone the replay of an earlier result, which the old release has not recorded"
+    ADVICE_OF_OLD_CODE = "the old release has advised `replay --all`, which also gives earlier results a row"
     FORGOTTEN_BY_ORBIT = "the result is newer than the backup to which Orbit's own database was restored"
     AHEAD_OF_ORBIT = "`verify` reports view_ahead for such a result, as the manual says that it does"
 
@@ -33,7 +35,6 @@ class Result:
     number: int
     task_id: str
     event_id: str
-    application: str
     is_wanted: bool
     """False for a result from before the first subscription, until the operator asks for it."""
     rows: int = 0
@@ -43,7 +44,7 @@ class Result:
     was_missed: bool = False
     """Whether it has had no row while the subscription was closed."""
     why_untold: Excuse | None = None
-    """Why Orbit cannot know yet that it is stored in spite of its discard."""
+    """Why Orbit cannot know yet that the database should have it."""
     delivery_id: str | None = None
     """The id under which it was last seen to be refused."""
     excuses: set[Excuse] = field(default_factory=set)
@@ -91,7 +92,7 @@ class Ledger:
     def note_time_to_report(self):
         """A receiver has run for long enough to tell Orbit of each retry."""
         for result in self.results:
-            if result.rows and result.is_in_orbit:
+            if result.rows and result.is_in_orbit and result.why_untold is not Excuse.REPLAY_BY_OLD_CODE:
                 result.why_untold = None
 
     def note_orbit_restored(self, known):
@@ -110,10 +111,18 @@ class Ledger:
             elif not result.rows and is_in_gap and not was_advised and "not dismissed" not in output:
                 result.excuses.add(Excuse.DISMISSED_GAP)
 
-    def note_request(self, results):
-        """An operator has replayed these results. A replay only finds earlier ones of its own application."""
+    def note_request(self, results, *, has_old_code):
+        """An operator has replayed these results."""
         for result in results:
-            result.is_wanted |= result.is_in_orbit and result.application == "shop"
+            if not result.is_wanted and result.is_in_orbit:
+                result.is_wanted = True
+                result.why_untold = Excuse.REPLAY_BY_OLD_CODE if has_old_code else None
+
+    def note_old_advice(self):
+        """The old release has advised `replay --all`, and the operator has run it."""
+        unwanted = [result for result in self.results if not result.is_wanted and result.is_in_orbit]
+        self.excused[Excuse.ADVICE_OF_OLD_CODE] += len(unwanted)
+        self.note_request(unwanted, has_old_code=True)
 
     def find_surplus(self):
         """Return the rows that are wrong at any moment."""

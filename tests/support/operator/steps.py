@@ -44,7 +44,7 @@ class Operator:
         number = len(self._ledger.results)
         self._times.append(datetime.now(UTC))
         task_id, event_id = self._site.make_result(str(number), application)
-        self._ledger.results.append(Result(number, task_id, event_id, application, is_wanted=self._has_subscribed))
+        self._ledger.results.append(Result(number, task_id, event_id, is_wanted=self._has_subscribed))
 
     def fail(self, application="shop"):
         """A result arrives for which the handler fails, until `fix`."""
@@ -219,7 +219,7 @@ class Operator:
             option, results = f"--task {chosen.task_id}", [chosen]
         process = self._site.run(f"receiver replay {option}")
         if option != "--missing" and ("applied=" in process.output or process.code == -signal.SIGKILL):
-            self._ledger.note_request(results)
+            self._ledger.note_request(results, has_old_code=self._site.has_old_code)
 
     def advice(self):
         """Follow one piece of advice of `status`."""
