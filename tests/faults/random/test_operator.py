@@ -15,12 +15,12 @@ SCRIPTS = {
     "a deploy does not hide what was missed": ("arrive; close; arrive; arrive; subscribe; arrive", [1, 1, 1, 1]),
     "the advice fetches no earlier result": ("earlier; arrive; close; arrive", [0, 1, 1]),
     "the advice fetches results of other applications": ("close; arrive other", [1]),
-    "an earlier name outlasts a close": ("arrive; backup; rename; close; subscribe; restore", [1]),
+    "an earlier name outlasts a close": ("arrive; backup; rename; close; advice; restore", [1]),
     "a pruned result is not retried again": (
         f"{RETRIED_DISCARD}; retention; prune --tasks; retry 0 --include-discarded",
         [1],
     ),
-    "a retry waits for the end of a restore": ("fail; backup; fix; restore 0 meddling", [1]),
+    "a retry waits for the end of a restore": ("fail; expire; backup; fix; restore 0 meddling", [1]),
     "a receiver reports a retry that has died": (
         "backup; fail; discard 0; fix; crash retry 0 --include-discarded; wait; restore",
         [1],

@@ -78,6 +78,7 @@ def _open_database(mysql, prefix):
     try:
         with admin_cursor(created.admin) as cursor:
             cursor.execute("SET foreign_key_checks = 0, transaction_isolation = 'REPEATABLE-READ'")
+            cursor.execute("SET wait_timeout = DEFAULT")  # it is idle between histories
             yield Database(mysql.create_account(created, PLATFORM_PRIVILEGES), cursor)
     finally:
         mysql.drop_database(created)
