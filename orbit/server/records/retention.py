@@ -186,6 +186,12 @@ REMOVE: Final = {
 """One DELETE for each table, in the order of locks."""
 REMOVE_OPERATIONS: Final = _remove(operations, "resource_id", "ids")
 REMOVE_AUDIT: Final = _remove(audit, "object_id", "ids")
+CLEAR_EVIDENCE: Final = Statement(
+    f"UPDATE {audit} FORCE INDEX (ix_audit_object) SET evidence = NULL"
+    " WHERE object_id IN (%s) AND evidence IS NOT NULL",
+    ("task_ids",),
+)
+"""An operator's evidence is free text about the task, so it can have the same personal data as the payload."""
 
 _PERMITS: Final = f"FROM {concurrency_permits} WHERE queue_id = %s AND concurrency_key IN (%s)"
 LOCK_FREE_PERMITS: Final = Statement(

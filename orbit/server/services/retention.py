@@ -5,12 +5,13 @@ state for so long and all its events were acknowledged. So a consumer that was d
 Only the deliveries of a closed subscription do not count.
 A task and its retries go as a whole, and a review stays until a person has decided; see `decide.retention`.
 
-With a task go its attempts with their reports and receipts, its events and their deliveries. Afterwards, the receipts
-of the operation keys are removed too, and workers that have ended. The audit stays. All this happens in small
-transactions that skip locked rows, so several nodes can do it at the same time.
+With a task go its attempts with their reports and receipts, its events and their deliveries, and the free permit of its
+concurrency key. Afterwards, the receipts of the operation keys are removed too, and workers that have ended. The audit
+stays, but without an operator's evidence. All this happens in small transactions that skip locked rows, so several
+nodes can do it at the same time.
 
 A consumer can also have tasks removed, page by page, by times that it chooses (`services.removal`). Then nothing of a
-task is left: its receipts, its audit and the free permit of its concurrency key go in the same transaction.
+task is left: its receipts and its audit go in the same transaction.
 """
 
 from __future__ import annotations
@@ -267,9 +268,9 @@ async def _remove_tasks(tx: Transaction, rule: Rule, tasks: Sequence[Member]) ->
         audited = [*found, *(delivery_id for _, delivery_id in delivered)]
         removed["operations"] = (await tx.execute(sql.REMOVE_OPERATIONS, {"ids": found})).rowcount
         removed["audit"] = (await tx.execute(sql.REMOVE_AUDIT, {"ids": audited})).rowcount
-        removed["concurrency_permits"] = await _remove_permits(
-            tx, rule.queue_id, (task.concurrency_key for task in tasks)
-        )
+    else:
+        await tx.execute(sql.CLEAR_EVIDENCE, {"task_ids": found})
+    removed["concurrency_permits"] = await _remove_permits(tx, rule.queue_id, (task.concurrency_key for task in tasks))
     return removed
 
 
