@@ -5,12 +5,13 @@ The inbox recognises a duplicate by its stored event, so that must stay while Or
 Two accounts can be involved. `settings.dsn` is the receiver's usual one, which may lack DELETE. `dsn` is the one that
 deletes: ORBIT_RECEIVER_PRUNE_DSN if that is set, and otherwise the same. `variable` names its source, for messages.
 
-A dry run only counts what would go from the outbox and the inbox, or the messages. It skips the other tables.
+A dry run only counts what would go from the outbox, the inbox and the discarded events, or the messages.
+It skips the other tables.
 """
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -24,7 +25,7 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.progress import progress
-from receiver.core.command.pruning import PruneRun
+from receiver.core.command.pruning import ACCOUNT_ADVICE, PruneRun
 from receiver.core.command.run import (
     EXIT_USAGE,
     fail,
@@ -38,11 +39,13 @@ from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.restore.fence import Fence
+from receiver.core.restore.lost_tasks import CannotReadTasks
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.retention.cleaner import load_cleaners
 from receiver.core.retention.common import split_outbox_entries
 from receiver.core.retention.dependencies import Dependencies
-from receiver.core.retention.horizon import read_horizon
+from receiver.core.retention.discards import find_unanswered
+from receiver.core.retention.horizon import find_in_orbit, read_horizon
 from receiver.core.retention.prune import PruneCounts, Pruner
 from receiver.core.settings import (
     DSN_VARIABLE,
@@ -53,10 +56,14 @@ from receiver.core.settings import (
     load_settings,
     warn_of_weak_tls,
 )
+from receiver.core.setup.names import read_names
 from receiver.core.setup.startup import check_essentials
 
 if TYPE_CHECKING:
-    from orbit.mysql.dsn import DSN
+    from collections.abc import AsyncIterator
+
+    from orbit.sdk import Subscription
+    from receiver.core.records.outbox.rows import OutboxEntry
     from receiver.core.settings import Settings
 
 
@@ -114,16 +121,18 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         run_or_exit(cleaner.before_prune(run), variable)
     # The outbox comes before the inbox. An outbox row is only deleted if its task has a view, which shows that the task
     # has ended, and the next step can delete that view.
-    outbox_count = run_or_exit(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
+    outbox_count = run_or_exit(_prune_outbox(run, dry_run=dry_run, whole_tasks=whole_tasks), variable)
     pruned = run_or_exit(
-        _prune_inbox(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable
+        _prune_inbox(run, variable, dry_run=dry_run, whole_tasks=whole_tasks, has_outbox=outbox_count is not None),
+        variable,
     )
     for cleaner in reversed(cleaners):
         run_or_exit(cleaner.after_prune(run), variable)
     prefix = "would_remove" if dry_run else "removed"
     outbox_field = "" if outbox_count is None else f" {prefix}_outbox_rows={outbox_count}"
     if whole_tasks:
-        write_lines(f"{prefix}_events={pruned.events} {prefix}_views={pruned.views}{outbox_field}")
+        discarded_field = f" {prefix}_discarded={pruned.discarded}" if pruned.discarded else ""
+        write_lines(f"{prefix}_events={pruned.events} {prefix}_views={pruned.views}{outbox_field}{discarded_field}")
     else:
         write_lines(f"{prefix}_results={pruned.events} saved_bytes={pruned.saved_bytes}{outbox_field}")
 
@@ -134,18 +143,22 @@ async def _refuse_during_restore(settings: Settings) -> None:
 
 
 async def _prune_inbox(
-    settings: Settings, dsn: DSN, variable: str, older_than: timedelta, *, dry_run: bool, whole_tasks: bool
+    run: PruneRun, variable: str, *, dry_run: bool, whole_tasks: bool, has_outbox: bool
 ) -> PruneCounts:
+    settings, dsn, older_than = run.settings, run.dsn, run.older_than
     async with OrbitClient(settings.url, settings.credentials) as client:
         horizon = await read_horizon(client)
         if whole_tasks and not dry_run:
             await _record_losses(client, settings)
+        earlier_names = await _read_earlier_names(client, settings) if whole_tasks else ()
     async with TableReader(dsn) as reader:
         row_count = await reader.estimate_rows()
     with progress("pruning", row_count) as advance:
         # The pruner also writes to `receiver_state`, with the usual account, because the one that deletes need not have
         # INSERT.
-        async with Pruner(dsn, **settings.scope, progress=advance, state_dsn=settings.dsn) as pruner:
+        async with Pruner(
+            dsn, **settings.scope, progress=advance, state_dsn=settings.dsn, earlier_names=earlier_names
+        ) as pruner:
             # Whole events can only go if they are older than every delivery that Orbit still has. Removing only results
             # is limited by the oldest delivery that is still pending.
             orbit_limit = horizon.oldest if whole_tasks else horizon.pending
@@ -168,22 +181,40 @@ async def _prune_inbox(
                 async with Lane(dsn, name="receiver-prune-check") as lane:
                     await check_essentials(lane)
             if whole_tasks:
-                return await pruner.prune_tasks(cutoff, dry_run=dry_run)
+                discarded = await _prune_discarded(settings, pruner, cutoff, has_outbox=has_outbox, dry_run=dry_run)
+                return discarded.plus(await pruner.prune_tasks(cutoff, dry_run=dry_run))
             # Events that a receiver is processing now, or that an operator can have sent again, keep their results.
             return await pruner.prune_results(cutoff, without=horizon.leased_or_expired, dry_run=dry_run)
 
 
-async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, dry_run: bool) -> int | None:
+async def _prune_discarded(
+    settings: Settings, pruner: Pruner, cutoff: datetime, *, has_outbox: bool, dry_run: bool
+) -> PruneCounts:
+    pruned = PruneCounts()
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        in_orbit = partial(find_in_orbit, client)
+        try:
+            async for counts in pruner.prune_discarded(cutoff, in_orbit, has_outbox=has_outbox, dry_run=dry_run):
+                pruned = pruned.plus(counts)
+        except NotCommitted as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            print_stderr(
+                f"discarded results stay; {ACCOUNT_ADVICE} SELECT and DELETE on receiver_quarantine and receiver_outbox"
+            )
+    return pruned
+
+
+async def _prune_outbox(run: PruneRun, *, dry_run: bool, whole_tasks: bool) -> int | None:
     """Delete the outbox's old, finished rows. Return their number, or None if nobody uses the outbox."""
+    settings, dsn = run.settings, run.dsn
     async with Lane(settings.dsn, name="receiver-prune") as lane, Lane(dsn, name="receiver-prune") as delete_lane:
         outbox = Outbox(lane, settings.credentials.queue_id)
         if await outbox.summary() is None:
             return None
-        count, dependencies = 0, Dependencies(lane, settings.credentials.queue_id)
+        count, before = 0, await outbox.now() - run.older_than
         try:
-            async for finished_entries in outbox.prunable_pages(await outbox.now() - older_than):
-                # Keep the rows of tasks that still have receipts, or for which another task waits.
-                page = await dependencies.removable_entries(finished_entries)
+            async for page in _removable_outbox_pages(settings, lane, before, whole_tasks=whole_tasks):
                 if dry_run:
                     count += len(page)
                     continue
@@ -199,12 +230,48 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
         return count
 
 
+async def _removable_outbox_pages(
+    settings: Settings, lane: Lane, before: datetime, *, whole_tasks: bool
+) -> AsyncIterator[list[OutboxEntry]]:
+    outbox = Outbox(lane, settings.credentials.queue_id)
+    dependencies = Dependencies(lane, settings.credentials.queue_id)
+    async for finished_entries in outbox.prunable_pages(before):
+        # Keep the rows of tasks that still have receipts, or for which another task waits.
+        yield await dependencies.removable_entries(finished_entries)
+    if not whole_tasks:
+        return
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        if not (subscriptions := await _list_own_subscriptions(client, settings)):
+            return
+        removed_until = PermanentLosses(client, lane, settings.scope, subscriptions[0].subscription_id).removed_until
+        rows = RowReader(lane, settings.scope, CALL_TIMEOUT_S)
+        try:
+            async for page in outbox.pages_without_result(before=before):
+                yield await find_unanswered(client, rows, page, removed_until)
+        except CannotReadTasks:
+            print_stderr("old rows of the outbox without a stored result stay; use a credential with tasks:read")
+
+
+async def _list_own_subscriptions(client: OrbitClient, settings: Settings) -> list[Subscription]:
+    return [
+        subscription
+        for subscription in (await client.list_subscriptions()).subscriptions
+        if subscription.binding is not UNSET and subscription.binding.name == settings.consumer_name
+    ]
+
+
+async def _read_earlier_names(client: OrbitClient, settings: Settings) -> tuple[str, ...]:
+    subscriptions = await _list_own_subscriptions(client, settings)
+    in_orbit = [name for subscription in subscriptions for name in subscription.earlier_names or ()]
+    async with Lane(settings.dsn, name="receiver-prune-check") as lane:
+        return (await read_names(lane, settings.scope, None, also=in_orbit)).others
+
+
 async def _record_losses(client: OrbitClient, settings: Settings) -> None:
     """Record the acknowledged events that the inbox lacks, as after a restore, and that Orbit has deleted too.
 
     This must come before whole tasks are pruned, because afterwards a lost event looks like a pruned one.
     """
     async with Lane(settings.dsn, name="receiver-prune-check") as lane:
-        for subscription in (await client.list_subscriptions()).subscriptions:
-            if subscription.binding is not UNSET and subscription.binding.name == settings.consumer_name:
-                await PermanentLosses(client, lane, settings.scope, subscription.subscription_id).record()
+        for subscription in await _list_own_subscriptions(client, settings):
+            await PermanentLosses(client, lane, settings.scope, subscription.subscription_id).record()

@@ -59,6 +59,11 @@ DISCARDED_SIZES: Final = sql(
     "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
+OCCURRED_AT: Final = sql(
+    "SELECT JSON_UNQUOTE(JSON_EXTRACT(IF(JSON_VALID(event), event, '{}'), '$.occurred_at'))"
+    " FROM receiver_quarantine FORCE INDEX (PRIMARY) WHERE $scope AND delivery_id IN ($ids)"
+)
+"""An invalid event can have any text there, or NULL."""
 REMOVE_DISCARDED: Final = sql(
     "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
     " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"

@@ -18,9 +18,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.core.repair import RepairRefused
-from receiver.core.restore.deliveries import list_deliveries_in_state
+from receiver.core.restore.deliveries import events_in_orbit, list_deliveries_in_state
+from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from orbit.protocol.http.removal import RemovalStatus
     from orbit.sdk import DeliveryRecord, OrbitClient
 
@@ -72,6 +75,18 @@ async def read_horizon(client: OrbitClient) -> Horizon:
         if not subscription.enabled and (since := _earliest([*first_pending.deliveries, *leased, *expired])):
             paused.append((subscription_id, since))
     return Horizon(_earliest(pending), frozenset(leased_or_expired), _earliest(oldest), tuple(paused))
+
+
+async def find_in_orbit(client: OrbitClient, event_ids: Sequence[str]) -> set[str]:
+    """Return those of the events that Orbit has for any of the client's subscriptions, or all if it is too old to say.
+
+    Raises OrbitError. Safe to cancel.
+    """
+    in_orbit: set[str] = set()
+    for subscription in (await client.list_subscriptions()).subscriptions:
+        found = await none_if_unsupported(events_in_orbit(client, subscription.subscription_id, event_ids))
+        in_orbit.update(event_ids if found is None else found)
+    return in_orbit
 
 
 def settled_until(status: RemovalStatus) -> datetime:

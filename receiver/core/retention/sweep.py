@@ -19,20 +19,19 @@ from msgspec import UNSET
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.sdk import ErrorCode, HTTPError
 from receiver.core.quarantine.rows import Quarantine
-from receiver.core.records import event_sql, quarantine, state, view_sql
+from receiver.core.records import event_sql, state, view_sql
 from receiver.core.records.access import LONG_AGO, RowReader, keyset_pages
 from receiver.core.records.event_sql import OldEvent
-from receiver.core.records.holds import keys_with_receipts
 from receiver.core.records.outbox import pruning as outbox
 from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.states import NO_QUEUE, RowState
 from receiver.core.records.quarantine import QuarantineState as EntryState
 from receiver.core.restore.deliveries import events_in_orbit
-from receiver.core.restore.lost_tasks import find_removed_tasks
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.retention import tasks
 from receiver.core.retention.common import Cleanup, run_paced, split_outbox_entries
 from receiver.core.retention.dependencies import Dependencies
+from receiver.core.retention.discards import find_unanswered, remove_discarded, split_removable_discards
 from receiver.core.retention.failures import remove_orphaned_failures
 from receiver.core.retention.horizon import settled_until
 from receiver.core.retention.removal import BATCH_SIZE, sort_originals_first, split_into_batches, with_their_retries
@@ -43,7 +42,6 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
-    from receiver.core.quarantine.rows import QuarantineEntry
     from receiver.core.retention.common import Commit
     from receiver.core.retention.removal import Cutoffs
     from receiver.core.settings import ConsumeSettings
@@ -221,18 +219,11 @@ class Sweep(Cleanup):
         They have the retention of failed tasks, whatever state their tasks have in Orbit.
         """
         scope = {**self._scope, "consumer_name": name}
+        rows = RowReader(self._lanes, scope, state.CALL_TIMEOUT_S)
         async for page in Quarantine(self._lanes, **scope).discarded_before(self._cutoffs.failed, BATCH_SIZE):
             in_orbit = await self._events_in_orbit([entry.event_id for entry in page if entry.event_id])
-            staying = await keys_with_receipts(self._rows, [entry.key for entry in page if entry.key])
-            removable = [entry for entry in page if entry.event_id not in in_orbit and entry.key not in staying]
-            rows = RowReader(self._lanes, scope, state.CALL_TIMEOUT_S)
-            sizes = dict(await rows.fetch(quarantine.DISCARDED_SIZES, ids=[entry.delivery_id for entry in removable]))
-            request_sizes = await outbox.read_request_sizes(rows, [entry.key for entry in removable if entry.key])
-            sized_entries = (
-                (entry, sizes.get(entry.delivery_id, 0) + request_sizes[entry.key or ""]) for entry in removable
-            )
-            for entries in split_into_batches(sized_entries):
-                await run_paced(self._commit_removal(partial(self._remove_discarded, scope, entries)))
+            for entries in await split_removable_discards(rows, page, in_orbit, has_outbox=True):
+                await run_paced(self._commit_removal(partial(remove_discarded, scope, entries, has_outbox=True)))
             for entry in page:
                 if entry.event_id in in_orbit and entry.state is EntryState.DISCARDED:
                     await self._discard_in_orbit(entry.delivery_id)
@@ -247,16 +238,6 @@ class Sweep(Cleanup):
         except HTTPError as error:
             if error.code not in _CANNOT_DISCARD:
                 raise
-
-    async def _remove_discarded(
-        self, scope: Mapping[str, str], entries: Sequence[QuarantineEntry], tx: Transaction
-    ) -> None:
-        keys = [entry.key for entry in entries if entry.key]
-        task_ids = [entry.task_id for entry in entries if entry.task_id]
-        outbox_rows = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
-        if ids := [entry.delivery_id for entry in entries if entry.task_id not in outbox_rows.busy]:
-            await tx.execute(quarantine.REMOVE_DISCARDED, {**scope, "ids": ids})
-        await outbox.delete(tx, [row for row in outbox_rows.locked if row.task_id not in outbox_rows.busy])
 
     async def remove_failures(self, name: str) -> bool:
         """Call `remove_orphaned_failures` for this name of the receiver."""
@@ -277,9 +258,8 @@ class Sweep(Cleanup):
         That task would otherwise wait unnoticed. Once the row is missing, it is shown as held, for an operator.
         """
         async for page in self._outbox.pages_without_result(before=self._cutoffs.failed):
-            removed = await find_removed_tasks(self._client, page, self._permanent_losses.removed_until)
-            staying = await keys_with_receipts(self._rows, [row.key for row in removed])
-            for entries in await split_outbox_entries(self._rows, [row for row in removed if row.key not in staying]):
+            unanswered = await find_unanswered(self._client, self._rows, page, self._permanent_losses.removed_until)
+            for entries in await split_outbox_entries(self._rows, unanswered):
                 await run_paced(self._commit_removal(partial(remove_entries, entries)))
 
     async def _removed_until(self) -> datetime:
