@@ -67,7 +67,7 @@ def dismiss() -> None:
     "--tasks",
     "whole_tasks",
     is_flag=True,
-    help="Remove all rows of old tasks, with their views. This needs ORBIT_RECEIVER_PRUNE_DSN.",
+    help="Remove all rows of old tasks, with their views and discarded results. This needs ORBIT_RECEIVER_PRUNE_DSN.",
 )
 @click.option(
     "--messages", is_flag=True, help="Remove old messages of first_time, and nothing else. This needs no Orbit."

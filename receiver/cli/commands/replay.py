@@ -151,7 +151,7 @@ async def _read_first_pages(replayer: Replay, selections: list[ReplaySelection])
 def _report_unrecorded(replayer: Replay) -> None:
     if not replayer.adoption.records_stored:
         print_stderr("this Orbit cannot record results from before the subscription: replay again after a restore")
-    elif replayer.counts.refused and not replayer.adoption.records_owed:
+    elif replayer.adoption.has_refused_unowed:
         print_stderr(
             "this Orbit cannot record refused results from before the subscription: replay again after a restore"
         )

@@ -53,6 +53,9 @@ _REFUSED_IN_REPLAY_ADVICE: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
 )
+_REFUSAL_ADVICE: Final = (
+    "If they advise a discard or a retry, do that, because a redelivery is refused again. Otherwise, remove the cause."
+)
 _HANDLER_KEEPS_FAILING: Final = f"Your handler has failed for at least {FAILURE_THRESHOLD} new events in a row"
 _WINDOW_FULL: Final = (
     "No other events are sent, because expired deliveries take all places in the subscription's window. "
@@ -362,7 +365,7 @@ def _advise_on_cause(cause: str, has_plain_handler: bool) -> str:
         return f"Their connection to MySQL keeps breaking; {WATCHDOG_ADVICE}."
     if cause in _DATABASE_CAUSES:
         return "The receiver's log has MySQL's error. Remove the cause."
-    general_fix = _advise_on_handler(has_plain_handler) if _is_handler_failure(cause) else "Remove the cause."
+    general_fix = _advise_on_handler(has_plain_handler) if _is_handler_failure(cause) else _REFUSAL_ADVICE
     fix = f"`receiver quarantine list` has the details. {general_fix}"
     if (errno := read_cause(cause).errno) and (explanation := meaning(errno)):
         fix = f"That error means that {explanation}. Fix the database, or fix your handler and restart the receiver."

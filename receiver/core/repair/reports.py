@@ -83,10 +83,14 @@ async def _report_to_older_node(
 async def report_discarded(
     client: OrbitClient, subscription_id: str, quarantine: Quarantine, delivery_ids: Sequence[str]
 ) -> bool:
-    """Discard in Orbit what a replay has refused, and an operator has just discarded in the quarantine.
+    """Tell Orbit what it cannot learn from discarding these deliveries. Return False if it cannot be told.
 
-    Orbit has such an event as acknowledged, or under another id than its entry. Return False if it cannot be told.
+    An event that a replay has refused is acknowledged there, or has another id than its entry. And an event that was
+    stored before the operator's discard is to be acknowledged instead.
     """
+    states = await quarantine.read_states(delivery_ids)
+    if stored_ids := [delivery_id for delivery_id, state in states.items() if state is QuarantineState.STORED]:
+        await report_stored(client, subscription_id, quarantine, await quarantine.read_event_ids(stored_ids))
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     settled = {delivery.delivery_id for delivery in deliveries if delivery.state is not DeliveryState.ACKED}
     entries = await quarantine.find_unstored([entry_id for entry_id in delivery_ids if entry_id not in settled])

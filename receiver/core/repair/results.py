@@ -128,8 +128,11 @@ async def add_missing_rows(
 
 async def discard_in_orbit(client: OrbitClient, quarantine: Quarantine, delivery_ids: Sequence[str]) -> list[str]:
     """Discard in Orbit what the quarantine has already discarded. Return the deliveries that are still leased."""
+    # A discard does not undo storing, so Orbit must go on expecting such a result.
+    already_stored = _entry_ids_in(QuarantineState.STORED, await quarantine.read_states(delivery_ids))
+    unstored = [delivery_id for delivery_id in delivery_ids if delivery_id not in already_stored]
     # NOT_FOUND is no error, because an entry that a replay has made may have no delivery in Orbit.
-    not_discarded = await change_each(client.discard_delivery, delivery_ids, ignore=ErrorCode.NOT_FOUND)
+    not_discarded = await change_each(client.discard_delivery, unstored, ignore=ErrorCode.NOT_FOUND)
     stored = _entry_ids_in(QuarantineState.STORED, await quarantine.read_states(not_discarded))
     # Orbit refuses to discard a leased delivery. If its event is stored by now, the receiver will acknowledge it, so
     # nothing is left to discard, and it is not returned.

@@ -33,14 +33,17 @@ RETRY_FOR_S: Final = 30.0
 class Adoption:
     """The record of one replay. The methods raise OrbitError, and are safe to cancel and to repeat.
 
-    `records_owed` and `records_stored` become false if the node turns out to be too old for that.
+    With an older node, `has_refused_unowed` says that a refused event is not on its record, and `records_stored` is
+    false if not even the stored ones are.
     """
 
     def __init__(self, client: OrbitClient, subscription_id: str) -> None:
         self._client = client
         self._subscription_id = subscription_id
-        self.records_owed = self.records_stored = True
-        self.refused: set[str] = set()
+        self.has_refused_unowed = False
+        self.records_stored = True
+        self._can_record = True
+        self._refused: set[str] = set()
         self._first_added: set[str] = set()
 
     def not_yet_replayed(self, source: ReplaySource, entries: list[ReplayEntry]) -> tuple[list[ReplayEntry], bool]:
@@ -52,17 +55,22 @@ class Adoption:
             for position, entry in enumerate(entries):
                 if entry.event_id in self._first_added:
                     return entries[:position], True
-        return [entry for entry in entries if entry.event_id not in self.refused], False
+        return [entry for entry in entries if entry.event_id not in self._refused], False
+
+    def note_refused(self, entry: ReplayEntry) -> None:
+        self._refused.add(entry.event_id)
+        self.has_refused_unowed |= entry.delivery_id is UNSET
 
     async def adopt(self, entries: Sequence[ReplayEntry]) -> dict[str, str]:
         """Have these events owed. Return the ids of their deliveries by event."""
         self._first_added = self._first_added or {entry.event_id for entry in entries if entry.delivery_id is UNSET}
         return await self._record([entry.event_id for entry in entries], DeliveryState.PENDING) or {}
 
-    async def acknowledge(self, event_ids: Sequence[str]) -> None:
+    async def acknowledge(self, event_ids: Sequence[str], source: ReplaySource) -> None:
         """Have these events acknowledged, except the refused ones."""
-        stored = [event_id for event_id in event_ids if event_id not in self.refused]
-        if await self._record(stored, DeliveryState.ACKED) is not None:
+        stored = [event_id for event_id in event_ids if event_id not in self._refused]
+        # An older node sends the subscription's own deliveries again, and they are then acknowledged as duplicates.
+        if await self._record(stored, DeliveryState.ACKED) is not None or source is ReplaySource.SUBSCRIBED:
             return
         for start in range(0, len(stored), READ_MAX):
             note = partial(self._client.note_replayed, self._subscription_id, stored[start : start + READ_MAX])
@@ -70,9 +78,9 @@ class Adoption:
                 self.records_stored = False
 
     async def _record(self, event_ids: Sequence[str], state: DeliveryState) -> dict[str, str] | None:
-        if not self.records_owed:
+        if not self._can_record:
             return None
         recording = partial(record_events, self._client, self._subscription_id, event_ids, state)
         delivery_ids = await patiently(recording, RETRY_FOR_S)
-        self.records_owed = delivery_ids is not None
+        self._can_record = delivery_ids is not None
         return delivery_ids

@@ -305,7 +305,9 @@ class Replay:
         if dry_run or source not in ADOPTED_SOURCES:
             return missing
         delivery_ids = await self.adoption.adopt(owed)
-        await self.adoption.acknowledge([entry.event_id for entry in owed if entry.event_id in exemptions.stored])
+        await self.adoption.acknowledge(
+            [entry.event_id for entry in owed if entry.event_id in exemptions.stored], source
+        )
         return [replace(entry, delivery_id=delivery_ids.get(entry.event_id, entry.delivery_id)) for entry in missing]
 
     async def _fetch_texts(self, entries: list[ReplayEntry]) -> list[str | None]:
@@ -346,8 +348,8 @@ class Replay:
             remaining = wave
             while remaining:
                 remaining = await self._store_events(remaining)
-        if source in ADOPTED_SOURCES:
-            await self.adoption.acknowledge([listed.entry.event_id for listed in events])
+        if source is not ReplaySource.ACKNOWLEDGED:
+            await self.adoption.acknowledge([listed.entry.event_id for listed in events], source)
 
     async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
         if source is ReplaySource.ACKNOWLEDGED:
@@ -391,7 +393,7 @@ class Replay:
             entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error
         )
         self.counts.refused += 1
-        self.adoption.refused.add(entry.event_id)
+        self.adoption.note_refused(entry)
         kept = True
         try:
             await self._quarantine.keep(refused)

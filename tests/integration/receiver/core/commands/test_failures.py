@@ -178,12 +178,12 @@ async def test_each_cause_is_one_problem_and_its_command_repairs_it(shop: Shop) 
 
 
 @pytest.mark.long
-async def test_a_retry_makes_its_deliveries_due_so_that_they_are_acknowledged(shop: Shop) -> None:
+async def test_a_retry_has_its_deliveries_acknowledged(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2")
     await shop.change("state = 'EXPIRED', attempt_budget = attempts", f"delivery_id = '{min(failed.values())}'")
     await shop.tables.sql("DELETE FROM broken")
     assert (await shop.run("quarantine retry --all")).code == 0
-    assert {row["state"] for row in (await shop.deliveries()).values()} == {"PENDING"}
+    assert {row["state"] for row in (await shop.deliveries()).values()} == {"ACKED"}
     assert await shop.orders() == dict.fromkeys(failed, 1)
 
 

@@ -243,7 +243,7 @@ async def test_a_discarded_result_is_only_stored_on_request(shop):
         await shop.press(retry_results, delivery_id)
         await one_round(REQUESTS_S)
     assert await shop.orders() == [1]
-    assert [row["state"] for row in await deliveries(shop.platform, shop.subscription_id)] == ["DISCARDED"]
+    assert [row["state"] for row in await deliveries(shop.platform, shop.subscription_id)] == ["ACKED"]
 
 
 async def test_a_take_over_is_repeated_after_a_failure_of_the_database(shop):
@@ -268,7 +268,7 @@ async def test_a_defect_in_a_requested_retry_does_not_end_the_receiver(shop, mon
 
 
 @pytest.mark.parametrize("is_temporary", [True, False])
-async def test_only_a_lasting_refusal_of_a_redelivery_is_logged(shop, monkeypatch, is_temporary):
+async def test_only_a_lasting_refusal_of_a_report_is_logged(shop, monkeypatch, is_temporary):
     class Refusal(OrbitError):
         temporary = is_temporary
 
@@ -277,20 +277,18 @@ async def test_only_a_lasting_refusal_of_a_redelivery_is_logged(shop, monkeypatc
 
     async with shop.failing() as (delivery_id,):
         await shop.press(retry_results, delivery_id)
-        monkeypatch.setattr("receiver.core.repair.results.redeliver", refused)
+        monkeypatch.setattr(OrbitClient, "record_events", refused)
         log = await one_round(REQUESTS_S)
     assert (await shop.orders(), "Orbit not told of a stored event" in log) == ([1], not is_temporary)
 
 
-async def test_a_request_for_a_replayed_event_tells_orbit_that_it_is_stored(shop, monkeypatch):
-    async def note_replayed(_client, _subscription_id, event_ids):
-        noted.extend(event_ids)
-
-    noted = []
-    monkeypatch.setattr(OrbitClient, "note_replayed", note_replayed)
+async def test_a_request_for_a_replayed_event_tells_orbit_that_it_is_stored(shop):
     async with shop.failing() as (delivery_id,):
         event_id = (await shop.entry(delivery_id)).event_id
-        await shop.sql("UPDATE receiver_quarantine SET delivery_id = event_id")  # as a replay writes it
+        await shop.sql(
+            "UPDATE receiver_quarantine SET delivery_id = event_id"
+        )  # as an older release's replay writes it
         await shop.quarantine.request_retry([event_id])
         await one_round(REQUESTS_S)
-    assert (noted, await shop.orders()) == ([event_id], [1])
+    assert await shop.orders() == [1]
+    assert [row["state"] for row in await deliveries(shop.platform, shop.subscription_id)] == ["ACKED"]

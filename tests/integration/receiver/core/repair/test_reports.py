@@ -86,6 +86,14 @@ async def test_a_discard_that_orbit_may_not_be_told_of_still_holds(shop, failed)
     assert (await shop.orders(), (await shop.status())["problems"]) == ({}, [])
 
 
+async def test_discarding_a_stored_result_has_it_acknowledged(shop, failed):
+    _, delivery_id = failed
+    await shop.tables.sql("DELETE FROM broken")
+    await succeeds(shop, f"quarantine retry {delivery_id}", shop.variables | NO_ORBIT)
+    await succeeds(shop, f"quarantine discard {delivery_id}")
+    assert await state_in_orbit(shop) == "ACKED"
+
+
 async def test_another_receiver_cannot_give_up_an_acknowledged_result(shop, failed):
     _, delivery_id = failed
     await shop.change("state = 'ACKED', acked_at = UTC_TIMESTAMP()")
