@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
     from orbit.protocol.http.replay import (
         EventTexts,
+        Gap,
         RecordedEvents,
         RemovedEvents,
         Replayed,
@@ -79,6 +80,7 @@ if TYPE_CHECKING:
         Queue,
         QueueLimits,
         QueuePage,
+        ReceiverIdentity,
         RecoverySafety,
         Resolution,
         ResolveTask,
@@ -186,7 +188,7 @@ else:
             "orbit.protocol.http.permissions": "Permissions",
             "orbit.protocol.http.removal": "RemovalStatus RemoveTasks TasksRemoved",
             "orbit.protocol.http.replay": (
-                "EventTexts RecordedEvents RemovedEvents Replayed ReplayEntry ReplayPage ReplaySource"
+                "EventTexts Gap RecordedEvents RemovedEvents Replayed ReplayEntry ReplayPage ReplaySource"
             ),
             "orbit.protocol.http.schedules": (
                 "CatchUp DeclareSchedule Overlap Schedule ScheduleDeleted SchedulePage ScheduleSummary Skipped"
@@ -194,8 +196,9 @@ else:
             ),
             "orbit.protocol.http.tasks": (
                 "Binding CreateSubscription DeliveryPage DeliveryRecord DeliveryState EventType Queue QueueLimits"
-                " QueuePage RecoverySafety Resolution ResolveTask RetryPolicy SubmitTask Subscription SubscriptionPage"
-                " Task TaskAccepted TaskOutline TaskPage TaskRetryPolicy TaskState TaskSummary Uncommitted"
+                " QueuePage ReceiverIdentity RecoverySafety Resolution ResolveTask RetryPolicy SubmitTask Subscription"
+                " SubscriptionPage Task TaskAccepted TaskOutline TaskPage TaskRetryPolicy TaskState TaskSummary"
+                " Uncommitted"
             ),
             "orbit.protocol.http.workers": "TaskKind WorkerList WorkerRecord",
             "orbit.protocol.json.values": "Secret",
@@ -279,6 +282,7 @@ __all__ = [
     "FailureGroup",
     "Failures",
     "Finish",
+    "Gap",
     "HTTPError",
     "Handler",
     "Health",
@@ -305,6 +309,7 @@ __all__ = [
     "QueueLimits",
     "QueuePage",
     "Receipt",
+    "ReceiverIdentity",
     "RecordedEvents",
     "RecoverySafety",
     "Refused",

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from orbit.protocol.http.tasks import ReceiverIdentity
 from orbit.sdk import (
     RESULT_EVENT_TYPES,
     CreateSubscription,
@@ -23,6 +22,7 @@ from orbit.sdk import (
     InvalidConfiguration,
     Limits,
     OrbitClient,
+    ReceiverIdentity,
     SubscriptionPage,
 )
 

@@ -26,7 +26,6 @@ from receiver.core.inbox.outcome import Applied
 from receiver.core.inbox.record import Record, record_of
 from receiver.core.inbox.statements import INSERT_INBOX, SELECT_MANY
 from receiver.core.inbox.store import Store
-from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.settings import load_consume_settings, load_dsn
 from receiver.core.setup import probe
 
@@ -69,7 +68,7 @@ def _end_limits() -> None:
         limit.reschedule(0)
 
 
-class HandWritten(UncheckedStore):
+class HandWritten(Store):
     """One transaction and one connection for each event. It is for tasks with one event each."""
 
     def __init__(self, *arguments: Any, **named: Any) -> None:

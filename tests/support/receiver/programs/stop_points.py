@@ -24,8 +24,7 @@ from receiver.cli import run_consume, run_demo
 from receiver.core.consume import demo, path
 from receiver.core.consume.demo import Demo
 from receiver.core.inbox.queue import InboxQueue
-from receiver.core.inbox.store import STORE_TIMEOUT_S
-from receiver.core.inbox.unchecked import UncheckedStore
+from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
 from receiver.core.settings import load_consume_settings, load_settings
 
 _log = get_logger("tests.point")
@@ -52,7 +51,7 @@ class OneByOne(InboxQueue):
         return super().put(entries)
 
 
-class Gated(UncheckedStore):
+class Gated(Store):
     """Logs the event of a transaction, and waits for its file."""
 
     async def apply_batch(self, events, deadline, calls):

@@ -285,9 +285,7 @@ async def test_only_a_lasting_refusal_of_a_report_is_logged(shop, monkeypatch, i
 async def test_a_request_for_a_replayed_event_tells_orbit_that_it_is_stored(shop):
     async with shop.failing() as (delivery_id,):
         event_id = (await shop.entry(delivery_id)).event_id
-        await shop.sql(
-            "UPDATE receiver_quarantine SET delivery_id = event_id"
-        )  # as an older release's replay writes it
+        await shop.sql("UPDATE receiver_quarantine SET delivery_id = event_id")  # as an older replay writes it
         await shop.quarantine.request_retry([event_id])
         await one_round(REQUESTS_S)
     assert await shop.orders() == [1]

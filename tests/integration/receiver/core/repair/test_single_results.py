@@ -4,7 +4,8 @@ import pytest
 
 from orbit.sdk import HTTPError
 from receiver.core.quarantine.rows import Quarantine
-from receiver.core.repair.results import discard_results, grant_attempts, retry_results
+from receiver.core.repair.redelivery import grant_attempts
+from receiver.core.repair.results import discard_results, retry_results
 
 
 async def failed_in_orbit(history, state):

@@ -25,7 +25,7 @@ def halt():
 
 
 async def started(history, **options):
-    fence = Fence(history.settings, **options)
+    fence = Fence(history.settings.scope, has_handler=history.settings.handler is not None, **options)
     await fence.resume(history.lanes)
     return fence
 

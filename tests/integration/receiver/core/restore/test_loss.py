@@ -91,5 +91,7 @@ async def test_a_pruned_result_is_not_missing(history, check):
 async def test_a_result_that_retention_removes_during_the_check_is_exempt(history, check):
     event = await history.stored()
     nothing = Retention(finished=timedelta(0), failed=timedelta(0))
-    await RetentionJob(history.client, history.lanes, history.settings, Fence(history.settings).check).run_once(nothing)
+    await RetentionJob(history.client, history.lanes, history.settings, Fence(history.settings.scope).check).run_once(
+        nothing
+    )
     assert await check.find_exempt([event.event_id]) == {event.event_id}

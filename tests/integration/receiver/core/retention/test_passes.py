@@ -27,7 +27,7 @@ AN_HOUR = Retention(finished=timedelta(hours=1), failed=timedelta(hours=1))
 
 
 def job(history, fence=None, **options):
-    fence = fence or Fence(history.settings)
+    fence = fence or Fence(history.settings.scope)
     return RetentionJob(history.client, history.lanes, history.settings, fence.check, **options)
 
 
@@ -83,7 +83,7 @@ async def test_nothing_goes_while_a_result_is_missing(history):
 @pytest.fixture
 async def during_a_restore(history):
     await history.with_handler()
-    fence = Fence(history.settings)
+    fence = Fence(history.settings.scope)
     await fence.resume(history.lanes)
     await history.sql("DELETE FROM 0_receiver_fence")
     return job(history, fence)
