@@ -18,7 +18,7 @@ def commands_in(text):
 
 def _command_for(problem):
     # Only the list says what such a cause is. A failing handler has other advice, and is fixed before the end.
-    if unknown_cause := re.search(r"`(receiver quarantine list)` has the details\. Remove the cause", problem):
+    if unknown_cause := re.search(r"`(receiver quarantine list)` has the details\. If they advise", problem):
         return unknown_cause[1]
     return next(reversed(commands_in(problem)), None)
 
