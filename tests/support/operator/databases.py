@@ -3,6 +3,9 @@
 from contextlib import contextmanager
 from typing import NamedTuple
 
+import pymysql
+
+from orbit.mysql.errors import DEADLOCK
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 
@@ -18,6 +21,15 @@ class Database:
     def sql(self, text, *values):
         self._cursor.execute(text, values or None)
         return list(self._cursor.fetchall())
+
+    def change(self, text):
+        """Change rows that a running process uses too. MySQL may end a deadlock with it by undoing our statement."""
+        while True:
+            try:
+                return self.sql(text)
+            except pymysql.OperationalError as error:
+                if error.args[0] != DEADLOCK:
+                    raise
 
     def column(self, text, *values):
         return [value for (value,) in self.sql(text, *values)]

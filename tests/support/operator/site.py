@@ -159,7 +159,7 @@ class Site:
 
     def _end_leases(self, condition):
         ending = f"UPDATE deliveries SET lease_until = UTC_TIMESTAMP(3) WHERE state = 'LEASED' AND {condition}"
-        self.orbit_database.sql(ending)
+        self.orbit_database.change(ending)
 
     def _start(self, role, arguments, variables):
         version = self._installation.versions[self.code[role]]

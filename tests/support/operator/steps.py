@@ -61,7 +61,7 @@ class Operator:
 
     def expire(self):
         """The failed results get their last attempt."""
-        self._site.orbit_database.sql(
+        self._site.orbit_database.change(
             "UPDATE deliveries SET attempts = GREATEST(attempts, attempt_budget - 1)"
             " WHERE state = 'LEASED' AND cause IS NOT NULL"
         )
