@@ -158,7 +158,8 @@ def reprocess() -> None:
     """Run a function over the stored events.
 
     Use it to fill a new table, or to repair what a handler's bug has written. The function takes effect once for each
-    event and run. After an interruption or a failure, the same command resumes. Receivers can run meanwhile.
+    event and run. After an interruption or a failure, the same command resumes. Receivers can run meanwhile, if the
+    function is idempotent.
 
     This is for one RECEIVER_NAME, with its earlier names, and one queue. It has the settings of
     `receiver consume`, but does not ask Orbit.

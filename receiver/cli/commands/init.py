@@ -118,8 +118,8 @@ def _subscribe(settings: Settings) -> None:
             " result; if you meant one of these, correct RECEIVER_NAME; to rename one, see `receiver bind --help`"
         )
     name_prefix = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
-    _advise(f"next, run: {name_prefix}receiver consume")
-    run_or_exit(_say_what_was_missed(settings, subscription))  # last, because it should be done first
+    if not run_or_exit(_say_what_was_missed(settings, subscription)):
+        _advise(f"next, run: {name_prefix}receiver consume")
 
 
 async def _subscribe_with_database(settings: Settings) -> Subscription:
@@ -128,7 +128,8 @@ async def _subscribe_with_database(settings: Settings) -> Subscription:
     return await subscribe(settings, database)
 
 
-async def _say_what_was_missed(settings: Settings, subscription: Subscription) -> None:
+async def _say_what_was_missed(settings: Settings, subscription: Subscription) -> bool:
+    """Return whether the subscription has a gap, about which the operator should decide first."""
     if closed := await find_first_closed(settings, subscription):
         print_stderr(
             f"this is a new subscription, because the closed one, {closed.subscription_id}, has another database, or"
@@ -143,6 +144,7 @@ async def _say_what_was_missed(settings: Settings, subscription: Subscription) -
         # Subscribing needs neither events:read nor SELECT.
         if subscription.binding:
             print_stderr(f"it is not known whether results were missed: {explain_error(error)}; see: receiver status")
-        return
+        return False
     if gap is not None:
         print_stderr(f"warning: {gap.title}. Decide before you start the receiver. {gap.advice} {gap.command}")
+    return gap is not None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import DatabaseError
@@ -17,6 +17,7 @@ from orbit.sdk import (
     Subscription,
     TransportError,
 )
+from orbit.sdk.task_ids import has_orbit_form
 from orbit.terminal.lines import word
 from orbit.terminal.printer import Printer
 from receiver.cli.commands.quarantine import ids_in_state, require_ids_or_option, unknown_delivery_message
@@ -44,6 +45,10 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
 
     from receiver.core.settings import ConsumeSettings
+
+_COPY_IS_GONE: Final = (
+    "it was discarded, and a restore or pruning has removed its copy from the quarantine, so only a backup has it"
+)
 
 
 @with_settings(load_consume_settings)
@@ -184,6 +189,8 @@ async def _try_to_store(
             except DatabaseError as problem:
                 print_stderr(f"the new failure of delivery {delivery_id} may not be recorded: {problem}")
         return {"outcome": error.outcome, "reason": reason}
+    if applied is None and await find_orbit_discards([delivery_id] if has_orbit_form(delivery_id) else []):
+        return {"outcome": "unknown", "reason": _COPY_IS_GONE}
     if applied is None:
         return {"outcome": "unknown", "reason": unknown_delivery_message(delivery_id)}
     return {"outcome": applied.outcome}

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import parse_name
+from orbit.protocol.json.values import format_time, parse_name
 from orbit.runtime.logs import importing_application
 from orbit.runtime.output import write_lines
 from orbit.runtime.settings import SettingsError
@@ -89,6 +90,11 @@ async def _reprocess(
                 print_stderr(
                     "warning: this is the receiver's own handler, which has had these results before; if it inserts"
                     " rows or adds to a number, that is done a second time"
+                )
+            if until := await lane.read(partial(state.pruned_until, scope=settings.scope), budget_s=BUDGET_S):
+                print_stderr(
+                    f"warning: pruning or retention has deleted results up to {format_time(until)}, so the function"
+                    " does not get those"
                 )
             async with TableReader(settings.dsn) as reader:
                 row_count = await reader.estimate_rows()

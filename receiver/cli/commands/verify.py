@@ -26,6 +26,7 @@ from receiver.core.command.run import (
     run_or_exit,
 )
 from receiver.core.consume.subscription import find_subscription
+from receiver.core.records.fence import is_paused
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.repair.verify.examine import find_faults
 from receiver.core.repair.verify.orbit_comparison import compare_inbox, compare_outbox
@@ -91,6 +92,8 @@ async def _find_all_faults(
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)  # raises if it is missing or unsuitable
             async with Lane(settings.dsn, name="receiver-verify", only_reads=True) as lane:
+                if await is_paused(lane, scope._asdict()):
+                    yield scope, [Fault(Problem.NOT_COMPARED, "a backup is being restored; see: receiver status")]
                 loss_check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
                 async for faults in compare_inbox(client, settings.subscription_id, reader, scope, loss_check):
                     yield scope, faults

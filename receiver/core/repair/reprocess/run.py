@@ -219,7 +219,8 @@ class ReprocessRun:
         # because they may be waiting for the user's rows that the calls have locked.
         if called and any_supersedes(await self._index_new_events(tx, event_sql.IDS_SINCE), called):
             raise _Superseded
-        position.finished = not batch
+        if not batch:
+            position.finished, position.after = True, ""  # it has a task's key, which must not outlast an erasure
         await state.write(tx, self._position_scope, self._name, msgspec.json.encode(position).decode())
         self._subjects_per_batch = 2 * subjects_done + 1
         return position

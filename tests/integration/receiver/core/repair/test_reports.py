@@ -39,7 +39,7 @@ async def failed(shop):
     return task_id, delivery_id
 
 
-@pytest.mark.parametrize("is_told", [True, False], ids=["discarded in Orbit", "only in the database"])
+@pytest.mark.parametrize("is_told", [pytest.param(True, marks=pytest.mark.medium), False])
 async def test_a_discard_in_a_backup_does_not_excuse_its_retry(shop, failed, is_told):
     task_id, delivery_id = failed
     await succeeds(shop, f"quarantine discard {delivery_id}", shop.variables if is_told else shop.narrow)
@@ -72,6 +72,7 @@ async def test_a_lost_retry_that_fails_again_waits_for_an_operator(shop, failed)
     await load(shop, restored | {"broken": [], "receiver_quarantine": []})
     await succeeds(shop, "replay --missing")
     assert await shop.orders() == {}
+    assert "only a backup has it" in (await shop.run(f"quarantine retry {delivery_id} --include-discarded")).out
 
 
 async def test_a_discard_that_orbit_may_not_be_told_of_still_holds(shop, failed):
@@ -102,7 +103,7 @@ async def test_another_receiver_cannot_give_up_an_acknowledged_result(shop, fail
     assert await state_in_orbit(shop) == "ACKED"
 
 
-@pytest.mark.parametrize("has_died", [True, False], ids=["killed", "outage"])
+@pytest.mark.parametrize("has_died", [True, pytest.param(False, marks=pytest.mark.medium)])
 async def test_a_receiver_reports_what_a_retry_could_not(shop, failed, has_died):
     task_id, delivery_id = failed
     await succeeds(shop, f"quarantine discard {delivery_id}", shop.variables if has_died else shop.narrow)
@@ -162,4 +163,5 @@ async def test_no_repair_runs_during_a_restore(shop, failed, fence):
         answer = await shop.run(command, variables)
         assert (answer.code, "receiver replay --missing" in str(answer.said)) == (1, True), answer
 
+    assert (await shop.run("verify --platform --ignore event_refused")).code == (fence == "paused")
     assert (await back_up(shop), await state_in_orbit(shop)) == (before, "LEASED")

@@ -1,7 +1,9 @@
 """The transactions of one run of `reprocess`."""
 
 import asyncio
+import json
 from contextlib import closing
+from itertools import chain
 
 import pytest
 
@@ -10,6 +12,7 @@ from receiver.core.handler.call import Handler
 from receiver.core.repair.reprocess import run as module
 from receiver.core.repair.reprocess.index import SubjectIndex
 from receiver.core.repair.reprocess.run import ReprocessRun
+from receiver.core.restore.fence import Fence
 from tests.support.processes.waiting import DEADLINE_S
 
 
@@ -53,6 +56,27 @@ async def test_a_batch_size_does_not_divide_a_task(history, events):
 async def test_a_large_or_slow_result_ends_its_transaction(history, events, monkeypatch, limit):
     monkeypatch.setattr(module, limit, -1)
     assert await reprocess(history) == [events[:1], events[1:]]
+
+
+async def test_a_restore_that_begins_during_a_run_ends_it(history, events):
+    await Fence(history.scope).resume(history.lanes)
+
+    async def handler(_transaction, _event):
+        await history.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01'")
+
+    with closing(SubjectIndex()) as index:
+        run = ReprocessRun(history.receiver.lane(), index, dict(history.scope), "fix", Handler(handler))
+        await run.read_inbox(await run.begin(), lambda _: None)
+        with pytest.raises(NotCommitted, match="being restored"):
+            await run.step()
+    await Fence(history.scope).resume(history.lanes)
+    assert list(chain(*await reprocess(history))) == events
+
+
+async def test_a_finished_run_keeps_nothing_of_a_task(history, events):
+    await reprocess(history)
+    (row,) = await history.sql("SELECT value FROM receiver_state WHERE name = 'reprocess:fix'")
+    assert [json.loads(row["value"])[name] for name in ("after", "processed")] == ["", len(events)]
 
 
 async def test_a_lasting_error_ends_the_run(history):
