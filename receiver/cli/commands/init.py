@@ -24,7 +24,6 @@ from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.records.migrate import migrate
 from receiver.core.restore.gap import end_gap_if_empty
 from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
-from receiver.core.setup.binding import read_database_identity
 from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.core.setup.subscribe import find_first_closed, list_other_receivers, subscribe, window_advice
 
@@ -124,8 +123,7 @@ def _subscribe(settings: Settings) -> None:
 
 async def _subscribe_with_database(settings: Settings) -> Subscription:
     async with Lane(settings.dsn, name="receiver-init") as lane:
-        database = await read_database_identity(lane, settings)
-    return await subscribe(settings, database)
+        return await subscribe(settings, lane)
 
 
 async def _say_what_was_missed(settings: Settings, subscription: Subscription) -> bool:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from orbit.sdk import (
     RESULT_EVENT_TYPES,
+    BindSubscription,
     CreateSubscription,
     EventType,
     HTTPError,
@@ -25,28 +26,69 @@ from orbit.sdk import (
     ReceiverIdentity,
     SubscriptionPage,
 )
+from receiver.core.setup.binding import read_database_identity
+from receiver.core.setup.names import read_recorded_names
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit.mysql.lane import Lane
     from orbit.sdk import Subscription
     from receiver.core.settings import ConsumeSettings, Settings
-    from receiver.core.setup.binding import DatabaseIdentity
+    from receiver.core.setup.names import ReceiverNames
 
 _LEGACY_WINDOW: Final = 64
 """The window with which release 0.1.0 created its subscriptions."""
 _KEY_PREFIX: Final = "receiver."
 
 
-async def subscribe(settings: Settings, database: DatabaseIdentity | None = None) -> Subscription:
+async def subscribe(settings: Settings, lane: Lane | None = None) -> Subscription:
     """Create the receiver's subscription, or return the one that an earlier call created.
 
-    With `database`, a closed subscription of this name and database is reopened, unless the node is too old for that.
-    Safe to repeat, also after a cancellation. Raises OrbitError.
+    With a `lane` to its database, a closed subscription of this receiver is reopened, unless the node is too old for
+    that. Safe to repeat, also after a cancellation. Raises OrbitError and NotCommitted.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
-        return await _subscribe(settings, client, database)
+        if lane is None:
+            return await _subscribe(settings, client)
+        database = await read_database_identity(lane, settings)
+        receiver = ReceiverIdentity(
+            name=settings.consumer_name, location=database.location, database_id=database.database_id or UNSET
+        )
+        recorded = await read_recorded_names(lane, settings.credentials.queue_id)
+        renamed = await _repeat_forgotten_rename(settings, client, receiver, recorded)
+        return renamed or await _subscribe(settings, client, receiver)
 
 
-async def _subscribe(settings: Settings, client: OrbitClient, database: DatabaseIdentity | None = None) -> Subscription:
+async def _repeat_forgotten_rename(
+    settings: Settings, client: OrbitClient, receiver: ReceiverIdentity, recorded: Mapping[str, ReceiverNames]
+) -> Subscription | None:
+    """Bind the subscription to the receiver's name again, if a restore of Orbit has undone that.
+
+    The name would otherwise get a second subscription, and nobody would take or miss the results of the first.
+    """
+    renamed = {subscription_id: names for subscription_id, names in recorded.items() if names.current == receiver.name}
+    if not renamed or receiver.database_id is UNSET:
+        return None
+    page = await _list_visible_subscriptions(client)
+    if receiver.name in _receiver_names(page, settings.credentials.queue_id).values():
+        return None
+    for found in reversed(page.subscriptions):
+        names, bound = renamed.get(found.subscription_id), found.binding
+        # If Orbit knows this name as an earlier one, it is the database that has forgotten a rename.
+        if names and bound and bound.name in names.others and receiver.name not in (found.earlier_names or ()):
+            if found.closed:
+                as_bound = ReceiverIdentity(name=bound.name, location=bound.location, database_id=bound.database_id)
+                if (current := await _subscribe(settings, client, as_bound)).subscription_id != found.subscription_id:
+                    return current  # the node is too old to reopen it
+            binding = BindSubscription(
+                name=receiver.name, database_id=receiver.database_id, location=receiver.location, handler=bound.handler
+            )
+            return await client.rebind_subscription(found.subscription_id, binding)
+    return None
+
+
+async def _subscribe(settings: Settings, client: OrbitClient, receiver: ReceiverIdentity | None = None) -> Subscription:
     queue_id = settings.credentials.queue_id
     # If a subscription was already created with this idempotency key, Orbit returns it instead of creating another. So
     # the key's form must never change. If an operator has changed the window since, that causes no conflict, and the
@@ -59,10 +101,7 @@ async def _subscribe(settings: Settings, client: OrbitClient, database: Database
         # would create a second subscription, without the results that wait in the first.
         if subscription.earlier_names and subscription.binding and subscription.binding.name == settings.consumer_name:
             return subscription
-    if database is not None:
-        receiver = ReceiverIdentity(
-            name=settings.consumer_name, location=database.location, database_id=database.database_id or UNSET
-        )
+    if receiver is not None:
         try:
             return await client.create_subscription(key, replace(request, receiver=receiver))
         except HTTPError as error:

@@ -25,6 +25,10 @@ SCRIPTS = {
         "backup; fail; discard 0; fix; crash retry 0 --include-discarded; wait; restore",
         [1],
     ),
+    "a rename outlasts a restore of a closed subscription": (
+        "close; backup_orbit; advice; rename; restore_orbit; arrive",
+        [1],
+    ),
     "discarding a stored result changes nothing": ("backup; fail; fix; replay --all; discard 0; restore", [1]),
     "a pruned result that a restored Orbit sends again can be settled": (
         "stop; arrive; backup_orbit; start; retention worker; restore_orbit",

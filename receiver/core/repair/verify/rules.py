@@ -62,8 +62,7 @@ class Problem(StrEnum):
     TASK_LOST = "task_lost"
     """The outbox has a task as submitted, but it has no result, and Orbit does not have it."""
     NOT_COMPARED = "not_compared"
-    """Something could not be compared with Orbit: the node is too old, has removed lost events, or denies tasks:read;
-    or there is a restore, or the gap of a closed subscription."""
+    """A comparison with Orbit was impossible, as with an old node, without tasks:read, or during a restore."""
 
 
 _FINAL_STATES: Final = frozenset({"SUCCEEDED", "FAILED", "CANCELLED"})

@@ -110,3 +110,21 @@ async def test_a_closing_without_missed_results_raises_no_alarm(shop):
     await close(shop)
     answer = await subscribe(shop)
     assert ("missed" in str(answer.said), (await shop.status())["problems"]) == (False, [])
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+async def test_subscribing_repeats_a_rename_that_orbit_has_forgotten(shop, is_closed):
+    subscription_id = shop.variables["ORBIT_SUBSCRIPTION_ID"]
+    await succeeds(shop, "bind")
+    query = "SELECT binding FROM subscriptions WHERE subscription_id = %s"
+    (before,) = await named_rows(shop.platform, query, subscription_id)
+    shop.variables["RECEIVER_NAME"] = "renamed"
+    await (close(shop) if is_closed else succeeds(shop, "bind"))
+    forget = "UPDATE subscriptions SET binding = %s, earlier_names = NULL WHERE subscription_id = %s"
+    await named_rows(shop.platform, forget, before["binding"], subscription_id)
+
+    assert (await subscribe(shop)).out.split() == [f"subscription_id={subscription_id}"]
+
+    (task_id,) = await shop.results("fine")
+    await succeeds(shop, "replay --all")
+    assert await shop.orders() == {task_id: 1}
