@@ -106,11 +106,13 @@ class Fence:
         # In this order, because a start raises the fence before it stores its reading.
         resumed = await lanes.read(view._read_last_resume, budget_s=CALL_TIMEOUT_S)
         try:
-            reading = await if_migrated(lanes.read(view._read, budget_s=CALL_TIMEOUT_S), or_denied=False)
+            reading = await lanes.read(view._read, budget_s=CALL_TIMEOUT_S)
         except NotCommitted as error:
-            if error.errno != TABLE_DENIED:
+            if error.errno == NO_SUCH_TABLE and resumed is not None:
+                raise Refusal(_TABLES_MISSING_REASON) from None
+            if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
                 raise
-            return view
+            return view  # a receiver works without the fence too, and warns of that
         if is_restoring(reading, resumed):
             raise Refusal(_RESTORING_REASON)
         view._state = None if reading is None else FenceState(reading)
