@@ -354,8 +354,6 @@ class Replay:
     async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
         if source is ReplaySource.ACKNOWLEDGED:
             return {entry.event_id for entry in entries}
-        if source in ADOPTED_SOURCES:
-            return set()
         event_of_delivery = {entry.delivery_id: entry.event_id for entry in entries if entry.delivery_id is not UNSET}
         find_acked = partial(
             filter_by_state, self._client, self._subscription_id, DeliveryState.ACKED, event_of_delivery

@@ -103,7 +103,8 @@ async def test_another_receiver_cannot_give_up_an_acknowledged_result(shop, fail
     assert await state_in_orbit(shop) == "ACKED"
 
 
-@pytest.mark.parametrize("has_died", [True, pytest.param(False, marks=pytest.mark.medium)])
+@pytest.mark.medium
+@pytest.mark.parametrize("has_died", [True, False], ids=["killed", "outage"])
 async def test_a_receiver_reports_what_a_retry_could_not(shop, failed, has_died):
     task_id, delivery_id = failed
     await succeeds(shop, f"quarantine discard {delivery_id}", shop.variables if has_died else shop.narrow)
