@@ -120,6 +120,8 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "listReplay": Asked(),
     "readEvents": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
     "noteReplayed": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
+    "recordEvents": Asked(body=lambda _: {"event_ids": ["0" * 32], "state": "ACKED"}),
+    "endGap": Asked(body=lambda _: {"number": 1}),
     "listRemoved": Asked(),
     "listAcknowledged": Asked(body=lambda _: {}),
     "listFailures": Asked(),
