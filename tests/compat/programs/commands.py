@@ -209,7 +209,8 @@ def subscriptions(sh):
     sh("orbit sub deliveries $held # expired")
     sh("orbit sub grant $first --attempts 1")
     sh("orbit sub grant $unknown --attempts 1")
-    sh("orbit sub discard $second")
+    if sh("orbit sub discard $second"):
+        sh("orbit sub deliveries $held --state discarded")
     sh("orbit sub grant-expired $held --attempts 1")
 
 
@@ -262,6 +263,7 @@ def receiver(sh):
     sh.values["refused"], sh.values["unwanted"] = expire(subscription, 2)
     sh("receiver status --http 127.0.0.1:$port")
     running.stop()
+    sh("orbit sub deliveries $consumed # with causes")
     sh("receiver status # with problems")
     sh("receiver verify --platform # with problems")
     sh("receiver quarantine list")
@@ -282,7 +284,8 @@ def receiver(sh):
     sh("receiver quarantine grant --all --attempts 1")
     sh("receiver consume --page 127.0.0.1:0 --page-buttons # without a token")
     running = sh.start("receiver consume")
-    until(lambda: len(deliveries(subscription, "ACKED")) == 4, "the granted delivery")
+    # The unwanted result was stored before its discard. Up to 0.12.0, its delivery was discarded all the same.
+    until(lambda: len(deliveries(subscription, "ACKED") + deliveries(subscription, "DISCARDED")) == 5, "the deliveries")
     running.stop()
     rows.extend(sql(INBOX, "SELECT CONCAT_WS(' ', state, error_code, result) AS one FROM results ORDER BY one"))
 
@@ -312,7 +315,7 @@ def receiver(sh):
     sh("receiver reprocess --run broken --handler shop:absent")
     sh("receiver bind")
     sh("orbit sub show $consumed")
-    sh("orbit sub deliveries $consumed")
+    sh("orbit sub deliveries $consumed --state acked")
     sh("receiver prune --older-than 1d --dry-run")
     sh("receiver prune --older-than 1d")
     sh("receiver prune --older-than 1d --tasks # without its account")
