@@ -30,6 +30,12 @@ async def test_a_checkpoint_does_not_pass_a_missing_result(history, check):
     assert [await check.find_missing(advance=True) for _ in range(2)] == [[lost.event_id]] * 2
 
 
+async def test_a_stored_result_is_found_behind_many_unacknowledged_ones(history, check):
+    for state in ("ACKED", *["PENDING"] * 4, "ACKED"):
+        await history.stored(state)
+    assert await check.find_missing() == []
+
+
 async def test_a_look_writes_no_checkpoint(history, check):
     await history.stored()
     assert await check.find_missing() == []
