@@ -58,7 +58,9 @@ async def report_stored(
     for event_ids, cause in ((set(event_of_entry.values()) - were_discarded, None), (were_discarded, DISCARDED)):
         delivery_ids = await record_events(client, subscription_id, sorted(event_ids), DeliveryState.ACKED, cause=cause)
         if delivery_ids is None:
-            return await _report_to_older_node(client, subscription_id, event_of_entry)
+            # Such a node cannot keep the cause, so a discard in a backup would excuse even an acknowledged result.
+            unmarked = {delivery_id for delivery_id, event_id in event_of_entry.items() if event_id in were_discarded}
+            return unmarked | await _report_to_older_node(client, subscription_id, event_of_entry)
         recorded.update(delivery_ids)
     return {delivery_id for delivery_id, event_id in event_of_entry.items() if event_id not in recorded}
 

@@ -64,6 +64,14 @@ async def test_an_older_node_sends_a_stored_result_again(history, quarantine):
 
 
 @pytest.mark.usefixtures("older_node")
+async def test_an_older_node_does_not_cover_a_retry_after_a_discard_that_it_lacks(history, quarantine):
+    event, delivery_id = await refused(history, "ACKED")
+    await discard_events(quarantine, delivery_id)
+    stored = {delivery_id: event.event_id}
+    assert await reports.report_stored(history.client, history.subscription_id, quarantine, stored) == {delivery_id}
+
+
+@pytest.mark.usefixtures("older_node")
 async def test_an_older_node_records_a_replayed_result_once_it_is_stored(history, monkeypatch):
     event, adoption = await earlier(history), Adoption(history.client, history.subscription_id)
     (entry,) = (await history.client.list_replay(history.subscription_id, source=ReplaySource.EARLIER)).entries
