@@ -18,9 +18,16 @@ class Excuse(Enum):
     RETRY_FORGOTTEN_BY_ORBIT = "restores of both databases have undone the retry of a discarded result"
     STORED_BUT_DISCARDED = "`orbit sub discard` or the old release has discarded a stored result just before a restore"
     REPLAY_BY_OLD_CODE = "a restore has undone the replay of an earlier result, which the old release has not recorded"
+    REPLAY_BEFORE_OLD_CLOSE = "the same, if the old release has replaced the subscription that had recorded it"
+    REPLAY_FORGOTTEN_BY_ORBIT = "a restore of Orbit has undone the record that an earlier result was asked for"
+    SKIPPED_AS_PRUNED = "a replay has said that it skips an earlier result, which is older than what was pruned"
     ADVICE_OF_OLD_CODE = "the old release has advised `replay --all`, which also gives earlier results a row"
     FORGOTTEN_BY_ORBIT = "the result is newer than the backup to which Orbit's own database was restored"
     AHEAD_OF_ORBIT = "`verify` reports view_ahead for such a result, as the manual says that it does"
+
+
+_UNTIL_REPLAYED = {Excuse.REPLAY_BY_OLD_CODE, Excuse.REPLAY_BEFORE_OLD_CLOSE, Excuse.REPLAY_FORGOTTEN_BY_ORBIT}
+"""A running receiver does not end these."""
 
 
 class Failure(NamedTuple):
@@ -37,6 +44,8 @@ class Result:
     event_id: str
     is_wanted: bool
     """False for a result from before the first subscription, until the operator asks for it."""
+    was_requested: bool = False
+    """Whether it is only wanted because the operator has asked for it."""
     rows: int = 0
     is_in_orbit: bool = True
     is_forgotten: bool = False
@@ -45,6 +54,8 @@ class Result:
     """Whether it has had no row while the subscription was closed."""
     why_untold: Excuse | None = None
     """Why Orbit cannot know yet that the database should have it."""
+    is_retry_unmarked: bool = False
+    """Whether the old release has acknowledged it after a discard, as if there had been none."""
     delivery_id: str | None = None
     """The id under which it was last seen to be refused."""
     excuses: set[Excuse] = field(default_factory=set)
@@ -55,6 +66,7 @@ class Ledger:
     def __init__(self):
         self.results = []
         self.excused = Counter()
+        self._subscription_id = None
 
     def observe(self, site):
         """Note what both databases have now."""
@@ -69,6 +81,8 @@ class Ledger:
             "SELECT event_id FROM deliveries WHERE state = 'ACKED' AND subscription_id = %s", site.subscription_id
         )
         is_closed = site.is_closed
+        is_replaced = site.has_old_code and site.subscription_id != self._subscription_id
+        self._subscription_id = site.subscription_id
         for result in self.results:
             had_row, result.rows = result.rows, rows[result.number]
             result.is_in_orbit = result.event_id in in_orbit
@@ -76,9 +90,13 @@ class Ledger:
             result.was_missed |= is_closed and not result.rows
             if result.rows:
                 result.excuses.clear()
+            is_retried = result.was_discarded and result.rows and not had_row
             if result.event_id in acknowledged:
                 result.why_untold = None
-            elif result.was_discarded and result.rows and not had_row:
+                result.is_retry_unmarked |= bool(is_retried) and site.has_old_code
+            elif result.was_requested and is_replaced:
+                result.why_untold = Excuse.REPLAY_BEFORE_OLD_CLOSE
+            elif is_retried:
                 result.why_untold = _explain_untold(result, site) or result.why_untold
 
     def note_discard(self, result, *, is_blind):
@@ -92,14 +110,16 @@ class Ledger:
     def note_time_to_report(self):
         """A receiver has run for long enough to tell Orbit of each retry."""
         for result in self.results:
-            if result.rows and result.is_in_orbit and result.why_untold is not Excuse.REPLAY_BY_OLD_CODE:
+            if result.rows and result.is_in_orbit and result.why_untold not in _UNTIL_REPLAYED:
                 result.why_untold = None
 
     def note_orbit_restored(self, known):
         """Orbit's backup has only the first `known` results."""
         for result in self.results:
             result.is_forgotten |= result.number >= known
-            if result.was_discarded:
+            if result.was_requested:
+                result.why_untold = Excuse.REPLAY_FORGOTTEN_BY_ORBIT
+            elif result.was_discarded:
                 result.why_untold = Excuse.RETRY_FORGOTTEN_BY_ORBIT
 
     def note_dismissal(self, output, *, was_advised):
@@ -115,8 +135,14 @@ class Ledger:
         """An operator has replayed these results."""
         for result in results:
             if not result.is_wanted and result.is_in_orbit:
-                result.is_wanted = True
+                result.is_wanted = result.was_requested = True
                 result.why_untold = Excuse.REPLAY_BY_OLD_CODE if has_old_code else None
+
+    def note_skipped(self, results):
+        """A replay of these results has said that it takes some for pruned."""
+        for result in results:
+            if result.was_requested and not result.rows:
+                result.excuses.add(Excuse.SKIPPED_AS_PRUNED)
 
     def note_old_advice(self):
         """The old release has advised `replay --all`, and the operator has run it."""
@@ -137,7 +163,8 @@ class Ledger:
         for result in self.results:
             if result.is_wanted and not result.rows:
                 forgotten = Excuse.FORGOTTEN_BY_ORBIT if result.is_forgotten else None
-                if excuses := {*result.excuses, result.why_untold, forgotten} - {None}:
+                unmarked = Excuse.RETRY_BY_OLD_CODE if result.is_retry_unmarked else None
+                if excuses := {*result.excuses, result.why_untold, forgotten, unmarked} - {None}:
                     self.excused[min(excuses, key=list(Excuse).index)] += 1
                 else:
                     kind = "missing row" if result.is_in_orbit else "unreported loss"

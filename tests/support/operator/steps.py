@@ -220,6 +220,8 @@ class Operator:
         process = self._site.run(f"receiver replay {option}")
         if option != "--missing" and ("applied=" in process.output or process.code == -signal.SIGKILL):
             self._ledger.note_request(results, has_old_code=self._site.has_old_code)
+            if "skipped events" in process.output:
+                self._ledger.note_skipped(results)
 
     def advice(self):
         """Follow one piece of advice of `status`."""
