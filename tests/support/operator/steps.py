@@ -169,7 +169,8 @@ class Operator:
         """Load a backup of the receiver's database, and replay.
 
         The way `stopped` is the manual's. With `running`, the receiver is left running, and pauses. With `meddling`,
-        somebody also retries all refused results while the user's table is loaded, and the inbox is not.
+        somebody also retries all refused results while the user's table is loaded, and the inbox is not. Nobody does
+        that with the old release, in which it doubles rows, as `upgrades.md` warns.
         """
         if (backup := _choose(self._backups, position)) is None:
             return
@@ -179,7 +180,7 @@ class Operator:
         self._run_loops()  # the fence is then higher than the backup's
         self._site.database.load({table: rows for table, rows in backup.items() if table < "receiver_"})
         self._site.run_loops()
-        if way == "meddling" and self._site.is_receiving:
+        if way == "meddling" and self._site.is_receiving and self._site.code["receiver"] != "old":
             self._site.run("receiver quarantine retry --all")
         self._site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
         self._ledger.observe(self._site)
