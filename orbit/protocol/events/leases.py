@@ -10,13 +10,14 @@ import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events.verdicts import SET_MAX
-from orbit.protocol.json.members import read_list, read_object
+from orbit.protocol.json.members import read_flag, read_list, read_object
 from orbit.protocol.json.strict import as_int
 from orbit.protocol.json.values import COUNT_MAX, Secret, format_time, parse_counter, parse_id, parse_time
 from orbit.protocol.trace import MEMBERS, TraceContext
 
 _SHARED: Final = frozenset({"lease_secret", "lease_until", "server_time"})
 _OWN: Final = frozenset({"delivery_id", "epoch", "attempt", "attempt_budget"})
+_OPTIONAL: Final = MEMBERS | {"given_back"}
 
 
 # There are several of these for each event, and a frozen dataclass takes four times as long to make.
@@ -54,7 +55,8 @@ class Delivery:
     `event` is a JSON object that is not checked here, because an invalid event must only fail its own delivery, not the
     frame or the connection. `attempt` counts from 1. `lease_until` and `server_time` come from the database's clock, so
     only their difference may be used. `trace` is the trace context that came with the task. It is not a part of the
-    event, so that the event's digest does not depend on it.
+    event, so that the event's digest does not depend on it. `given_back` says that the previous lease was released
+    unstarted and without a delay, and that the delivery has no cause.
     """
 
     proof: Proof
@@ -64,13 +66,14 @@ class Delivery:
     server_time: datetime
     event: dict[str, Any] | msgspec.Raw = field(repr=False)
     trace: TraceContext | None = None
+    given_back: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Delivery:
         """Read an untrusted body; raises InvalidValue. The event must be an object, but is not checked further."""
         members = read_object(body, path, frozenset({"delivery", "event"}), lenient=lenient)
         where = f"{path}.delivery"
-        head = read_object(members["delivery"], where, _SHARED | _OWN, MEMBERS, lenient=lenient)
+        head = read_object(members["delivery"], where, _SHARED | _OWN, _OPTIONAL, lenient=lenient)
         return _read_own(head, where, _read_shared(head, where), _read_event(members["event"], f"{path}.event"))
 
     def to_body(self) -> dict[str, Any]:
@@ -96,7 +99,7 @@ class DeliverySet:
         rest = iter(events)
 
         def read(head: object, at: str) -> Delivery:
-            return _read_own(read_object(head, at, _OWN, MEMBERS, lenient=lenient), at, shared, next(rest))
+            return _read_own(read_object(head, at, _OWN, _OPTIONAL, lenient=lenient), at, shared, next(rest))
 
         return cls(read_list(members["deliveries"], f"{path}.deliveries", read, most=len(events), least=len(events)))
 
@@ -169,6 +172,7 @@ def _read_own(head: dict[str, Any], path: str, shared: tuple[Secret, datetime, d
         server_time=server_time,
         event=event,
         trace=TraceContext.of_members(head, path),
+        given_back="given_back" in head and read_flag(head["given_back"], f"{path}.given_back"),
     )
 
 
@@ -184,4 +188,6 @@ def _own(delivery: Delivery) -> dict[str, Any]:
         "attempt": delivery.attempt,
         "attempt_budget": delivery.attempt_budget,
     }
+    if delivery.given_back:
+        head["given_back"] = True
     return head if delivery.trace is None else head | delivery.trace.to_members()

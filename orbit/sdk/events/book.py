@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, OrderedDict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final, NamedTuple, TypeAlias
@@ -24,6 +24,7 @@ from orbit.protocol.events.delays import Delay
 from orbit.protocol.events.event import Event
 from orbit.protocol.events.frames import Proof
 from orbit.protocol.events.verdicts import Disposition, Verdict
+from orbit.protocol.json.values import COUNT_MAX
 from orbit.protocol.trace import TraceContext
 
 FINISHED_REMEMBERED: Final = 1_024
@@ -54,6 +55,7 @@ class Lease:
     start_by: float
     renew_at: float = math.inf
     trace: TraceContext | None = None
+    given_back: bool = False
 
 
 @dataclass(slots=True)
@@ -126,6 +128,8 @@ class LeaseTable:
     prefetch: int
     renew_s: float = 0.0
     """For how long a lease is renewed while its handler runs."""
+    wanted: Callable[[], int] = lambda: COUNT_MAX
+    """How many deliveries the handler wants now. More are still accepted, because they may have been on their way."""
     taking: bool = True
     session: int = 0
     running: int = 0
@@ -152,7 +156,7 @@ class LeaseTable:
         Orbit only counts deliveries that it sent on this connection. So deliveries from earlier connections must
         be subtracted here.
         """
-        return max(0, self.concurrency + self.prefetch - self._carried) if self.taking else 0
+        return max(0, min(self.concurrency + self.prefetch, self.wanted()) - self._carried) if self.taking else 0
 
     def room(self, held_bytes: int) -> int:
         """Return how many of `held_bytes` to announce, as for `capacity`. At least 1, because 0 means "no sets"."""

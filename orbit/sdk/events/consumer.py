@@ -42,6 +42,9 @@ PATIENCE_S: Final = 0.05
 WINDOW_SHARE: Final = 1 / 16
 """ACKs that wait for their batch hold at most this share of the subscription's window, which others need too."""
 
+CAPACITY_SHARE: Final = 1 / 4
+"""They also hold at most this share of the consumer's capacity, so that the next deliveries come before it is idle."""
+
 DEFECTS_MAX: Final = 30
 """How often a report is sent that Orbit answers with INTERNAL. This takes about half a minute.
 
@@ -120,6 +123,8 @@ class EventConsumer:
         self._consumer_id = new_id()
         self._changes = Changes()
         self._lease_table = LeaseTable(concurrency, prefetch, renew_s)
+        if isinstance(handler, SetHandler):
+            self._lease_table.wanted = handler.capacity
         self._dispatcher = Dispatcher(
             self._lease_table, handler, self._changes.notify, self.pause, subscription_id=subscription_id
         )
@@ -346,11 +351,12 @@ class EventConsumer:
         if self._has_backlog and not self._lease_table.running:
             return True
         # A later attempt can be suspected of killing consumers. Orbit only sends the next suspect after its report.
-        return not self._lease_table.has_only_first_acks(fewer_than=self._ack_batch)
+        batch = min(self._ack_batch, int(self._lease_table.capacity * CAPACITY_SHARE))
+        return not self._lease_table.has_only_first_acks(fewer_than=batch)
 
     def _may_give_back(self) -> bool:
-        # Until Orbit has confirmed capacity 0, it would deliver returned events again at once.
-        return self._lease_table.taking or self._confirmed == 0
+        # Until Orbit has confirmed a lower capacity, it would deliver returned events again at once.
+        return self._confirmed is not None and self._confirmed <= self._lease_table.capacity
 
     @watched("consumer")
     async def _report(self, connection: EventConnection, batch: tuple[Report, ...]) -> None:
@@ -411,6 +417,7 @@ class EventConsumer:
                     start_by=deadline - reserve_s,
                     renew_at=renew_at,
                     trace=delivery.trace,
+                    given_back=delivery.given_back,
                 )
             )
         self._look()

@@ -37,7 +37,8 @@ _log = logging.getLogger(__name__)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Delivery:
     """The argument of a handler. `attempt` counts from 1 to `attempt_budget`. `epoch` counts the leases of the
-    delivery, also those that used no attempt.
+    delivery, also those that used no attempt. `given_back` says that the previous lease was released unstarted and
+    without a delay, and that no failure is on record. Nodes before 0.13.0 never say so.
 
     `deadline` is the end of the lease on `time.monotonic()`, counted from the receipt, less a safety margin. After it,
     Orbit may deliver the event to another consumer, unless the lease was renewed (see `EventConsumer`). Until it
@@ -51,6 +52,7 @@ class Delivery:
     deadline: float
     trace: TraceContext | None = field(default=None, compare=False, repr=False)
     epoch: int = 1
+    given_back: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,12 +104,14 @@ DEFINE: Final = "define it with `async def`"
 class SetHandler(NamedTuple):
     """`handle` gets up to `size` deliveries, and ends each as soon as it can. Those that it leaves have failed.
 
-    No more arrive while the consumer holds `held_bytes` of events. Their ACKs go in batches.
+    No more arrive while the consumer holds `held_bytes` of events, or as many as `capacity` returns. That is asked
+    whenever deliveries have arrived or ended. Their ACKs go in batches.
     """
 
     handle: Callable[[Sequence[Delivery], End], Awaitable[None]]
     size: int
     held_bytes: int = COUNT_MAX
+    capacity: Callable[[], int] = lambda: COUNT_MAX
 
 
 def check(handler: object) -> None:
@@ -206,6 +210,7 @@ class Dispatcher:
                 deadline=entry.lease.deadline + ahead_s,
                 trace=entry.lease.trace,
                 epoch=entry.lease.proof.epoch,
+                given_back=entry.lease.given_back,
             )
             for delivery_id, entry in held.items()
         ]

@@ -162,6 +162,7 @@ CONTENTS: Final = compile_statement(
         _D.epoch,
         _D.attempts,
         _D.attempt_budget,
+        and_(_D.epoch > literal_column("0"), _D.lease_until.is_(null()), _D.cause.is_(null())),  # it was given back
         events.c.trace_context,
         _SIZE,
         func.if_(bindparam("largest") >= _SIZE, events.c.event, null()),

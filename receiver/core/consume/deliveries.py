@@ -90,7 +90,7 @@ class DeliveryHandler:
                 deadline=delivery.deadline + clock_offset_s,
                 attempt=delivery.attempt,
                 epoch=delivery.epoch,
-                low_priority=delivery.epoch > 1,  # the epoch counts the delivery's leases, so this is a redelivery
+                low_priority=_was_tried(delivery),
             )
             for position, delivery in enumerate(deliveries)
         }
@@ -141,6 +141,11 @@ class DeliveryHandler:
             assert isinstance(storage, tracing.Span)
             spans.append((span, storage))
         return spans
+
+
+def _was_tried(delivery: Delivery) -> bool:
+    """Whether an earlier lease may have ended in a failure or a wait for a lock. The epoch counts the leases."""
+    return delivery.attempt > 1 or (delivery.epoch > 1 and not delivery.given_back)
 
 
 def _exception_for_sdk(decision: Release | Pause) -> Exception:

@@ -12,6 +12,7 @@ from orbit.sdk.events.handling import SetHandler
 from receiver.core.consume.database import Database
 from receiver.core.consume.deliveries import DeliveryHandler
 from receiver.core.handler.router import has_batches
+from receiver.core.inbox.capacity import MAX_CAPACITY
 from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import Store
 from receiver.core.observe.tally import Tally
@@ -26,10 +27,8 @@ if TYPE_CHECKING:
     from receiver.core.inbox.queue import Observer
     from receiver.core.settings import ConsumeSettings
 
-MAX_IN_FLIGHT: Final = 768
-"""The most deliveries that a receiver holds: a batch that arrives, one in a transaction, and one being acknowledged."""
 MAX_IN_FLIGHT_UNBATCHED: Final = 256
-"""The limit instead of MAX_IN_FLIGHT if the handler is called once for each event. That is slower, so the rest of the
+"""The limit instead of MAX_CAPACITY if the handler is called once for each event. That is slower, so the rest of the
 subscription's window is left to other receivers."""
 MAX_IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
 """The most bytes of events that a receiver holds: enough for 64 results of the largest size."""
@@ -80,7 +79,7 @@ async def open_event_path(
     consumer = EventConsumer(
         client,
         settings.subscription_id,
-        SetHandler(delivery_handler, MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES),
+        SetHandler(delivery_handler, MAX_CAPACITY, MAX_IN_FLIGHT_BYTES, queue.capacity),
         concurrency=_max_in_flight(settings.handler),
         prefetch=0,
         renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
@@ -96,4 +95,4 @@ def concurrent_transactions(settings: ConsumeSettings) -> int:
 
 
 def _max_in_flight(handler: OnResult | None) -> int:
-    return MAX_IN_FLIGHT if handler is None or has_batches(handler) else MAX_IN_FLIGHT_UNBATCHED
+    return MAX_CAPACITY if handler is None or has_batches(handler) else MAX_IN_FLIGHT_UNBATCHED

@@ -12,7 +12,7 @@ from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.core.handler.hand_backs import USE_ONCE_ADVICE
 from receiver.core.inbox.cause import KEY_MISSING, RESTORE_KEY_ADVICE, WATCHDOG_ADVICE
-from receiver.core.inbox.decision import CONNECTION_TRIES, Acknowledge, Pause, Release
+from receiver.core.inbox.decision import CONNECTION_TRIES, Acknowledge, Pause, QueueTimeout, Release
 from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.outcome import (
     FIX_HANDLER_ADVICE,
@@ -120,12 +120,13 @@ class FailureReporter:
         # An event is postponed if it was not its fault that it could not be stored in time, so it keeps its attempt.
         postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
         if isinstance(decision, Release) and postponed and not is_due_to_outage:
-            if decision.delay_s and isinstance(error, NotCommitted) and error.errno is not None:
+            was_blocked = bool(decision.delay_s) and not isinstance(error, QueueTimeout)
+            if was_blocked and isinstance(error, NotCommitted) and error.errno is not None:
                 fields["reason"] = "another transaction locks a row, a table or a name of lock() that it needs"
-            elif decision.delay_s:  # without a delay, the event has only waited in the queue for too long
+            elif was_blocked:
                 fields["reason"] = "its call is unusually slow, as when it waits for a locked row or another service"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **fields}
-            log_each(_LOGGER, "warning" if decision.delay_s else "debug", "event postponed", [row])
+            log_each(_LOGGER, "warning" if was_blocked else "debug", "event postponed", [row])
             return
         if decision.uses_attempt:
             self._count_attempt(entry.attempt, budget)

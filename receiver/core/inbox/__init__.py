@@ -11,8 +11,9 @@ calls             the calls of the handler in it
 queue             starts the transactions, and repeats them, also after an unconfirmed COMMIT
 entry             no I/O: an event in the queue
 waiting           no I/O: which of the waiting events form the next batch
-discarded         which events an operator has discarded
+lookups           which events are discarded or stored, and need no call
 sizing            no I/O: how many events share a transaction
+capacity          no I/O: how many deliveries the receiver holds
 decision          no I/O: what becomes of an event after a try
 health            whether the database works, and which COMMITs got no answer
 clock             which of the two clocks is for what

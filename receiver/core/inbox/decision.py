@@ -35,6 +35,7 @@ LONGEST_DELAY_S: Final = 4 * 3600.0
 LONGEST_LOCK_DELAY_S: Final = 16.0
 """A blocked event is at most so late once its row is free. Each try before that takes a connection for 2 s."""
 
+_SHORTEST_DELAY_S: Final = 0.001
 _LOCK_NOWAIT: Final = 3572
 _BACKOFF_S: Final = {
     Kind.RETRY: (0.05, 1.0),
@@ -45,7 +46,10 @@ _BACKOFF_S: Final = {
 
 
 class QueueTimeout(NotCommitted):
-    """The event's next try has not begun: too little of its lease is left, or `Conditions.forbid_retry` applies."""
+    """The event's next try has not begun, and will not.
+
+    Too little of its lease is left, the receiver holds more than its capacity, or `Conditions.forbid_retry` applies.
+    """
 
 
 class TryResult(NamedTuple):
@@ -104,6 +108,7 @@ class RetryState:
     """Whether any try has reached the database."""
     in_doubt: bool = False
     """Whether any COMMIT got no answer. It may have succeeded, unless a later try gets as far as the event's call."""
+    low_priority: bool = False
     largest_batch: int = LARGEST_BATCH
     short_try: bool = False
     """Whether the handler's call for this event is interrupted as soon as it takes unusually long; see `queue`."""
@@ -272,7 +277,10 @@ def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted, condi
     # other failure after it has reached the database, such as a broken connection, may be caused by the event.
     if state.started and failure.kind is not Kind.RETRY:
         return Release(Outcome.UNAVAILABLE, failure, uses_attempt=True, delay_s=_delay_beyond_lease(state, conditions))
-    return Release(Outcome.UNAVAILABLE, failure, uses_attempt=False, delay_s=0)
+    # Without a delay or a used attempt, Orbit would say next time that the event was merely given back.
+    needs_delay = state.low_priority and state.attempt == 1
+    delay_s = _SHORTEST_DELAY_S if needs_delay else 0
+    return Release(Outcome.UNAVAILABLE, failure, uses_attempt=False, delay_s=delay_s)
 
 
 def _delay_beyond_lease(state: RetryState, conditions: Conditions) -> float | None:

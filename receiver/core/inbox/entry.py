@@ -30,15 +30,14 @@ class Entry(RetryState):
 
     event: Event
     position: int = 0
-    low_priority: bool = False
     is_requested: bool = False
     """Whether an operator has asked for this try, so that the event is stored even if it was discarded before."""
     is_discarded: bool | None = None
-    """None until the queue has asked."""
+    is_stored: bool | None = None
+    """Both are None until the queue has asked. `is_stored` only sizes batches: the transaction looks for itself."""
     function: Function | None = None
     sent: bool = False
     """Whether its transaction is running, or has committed."""
-    sent_at: float = 0.0
     not_before: float = 0.0
     start_by: float = 0.0
     """The earliest and the latest time for its next try. After `start_by`, it leaves the queue with a QueueTimeout."""

@@ -1,4 +1,4 @@
-"""Finds the entries that an operator has discarded, with as few queries as possible."""
+"""Finds the entries that need no call, with as few queries as possible: those that are discarded, or stored."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from receiver.core.inbox.decision import LARGEST_BATCH
 
 if TYPE_CHECKING:
     from receiver.core.inbox.entry import Entry
+    from receiver.core.inbox.store import Store
 
 FindDiscarded = Callable[[list[str], float], Awaitable[set[str]]]
 """It returns those of some event ids that an operator has discarded, within so many seconds."""
@@ -32,3 +33,14 @@ async def mark_discarded(
     discarded = await find_discarded([entry.event.event_id for entry in asked], budget_s)
     for entry in asked:
         entry.is_discarded = bool(entry.is_discarded) or entry.event.event_id in discarded
+
+
+async def mark_stored(store: Store, waiting: Iterable[Entry], *, budget_s: float) -> None:
+    """In a run of duplicates, set `is_stored` for the next entries, so that they fill a whole batch. Safe to cancel."""
+    upcoming = islice(waiting, LARGEST_BATCH)
+    if asked := [entry for entry in upcoming if entry.is_stored is None and entry.function is not None]:
+        for entry in asked:
+            entry.is_stored = False  # so that the other transactions do not ask too
+        stored = await store.recorded([entry.event.event_id for entry in asked], budget_s=budget_s)
+        for entry in asked:
+            entry.is_stored = entry.event.event_id in stored

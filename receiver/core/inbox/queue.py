@@ -5,7 +5,8 @@ A try gives each event a *verdict*, `Applied` or an exception, which `decide` tu
 A handler can get stuck, as on a row that a nightly job has locked. Its event is then *blocked*: when the lock's timeout
 ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
 rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
-interrupted as soon as they take unusually long, and they count as blocked too.
+interrupted as soon as they take unusually long, and they count as blocked too. So do those that arrive before any other
+transaction has ended well, because a receiver with a small capacity has left them in Orbit.
 
 A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
 so that no event is blamed.
@@ -29,6 +30,7 @@ from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.progress import idle, watched
 from receiver.core.inbox.attempts import ATTEMPTS
 from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
+from receiver.core.inbox.capacity import HORIZON_S, Capacity
 from receiver.core.inbox.decision import (
     LARGEST_BATCH,
     Acknowledge,
@@ -40,9 +42,9 @@ from receiver.core.inbox.decision import (
     TryResult,
     decide,
 )
-from receiver.core.inbox.discarded import FindDiscarded, mark_discarded
 from receiver.core.inbox.entry import Caller, Entry
 from receiver.core.inbox.health import Health
+from receiver.core.inbox.lookups import FindDiscarded, mark_discarded, mark_stored
 from receiver.core.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
 from receiver.core.inbox.sizing import BatchSizer
 from receiver.core.inbox.store import STORE_TIMEOUT_S
@@ -76,7 +78,7 @@ class Observer(Protocol):
 
 
 class InboxQueue:
-    """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
+    """Stores events with up to `transactions` at a time. Its callers keep to `capacity`. Use it with `async with`.
 
     When `draining` is set, running transactions finish, and events that wait are released. The events that
     `find_discarded` names are not stored.
@@ -111,6 +113,11 @@ class InboxQueue:
         self._waiting = WaitingEntries(
             self._sizer, batch_size=batch_size, transactions=self._transactions, in_order=in_order
         )
+        self._capacity = Capacity(self._transactions)
+        self._low_priority: set[Entry] = set()
+        """Only those that are leased from Orbit."""
+        self._is_blocked = False
+        """Whether the latest transaction was stuck, or was a short try that has failed."""
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
@@ -130,6 +137,10 @@ class InboxQueue:
     def has_handler(self) -> bool:
         return self._store.on_result is not None
 
+    def capacity(self) -> int:
+        """Return how many deliveries to hold now. Those with a low priority have as much room again, to themselves."""
+        return self._capacity.deliveries + min(len(self._low_priority), self._capacity.deliveries)
+
     def knows_task_type(self, event: Event) -> bool:
         return unknown_type_failure(self._store.on_result, event) is None
 
@@ -145,7 +156,10 @@ class InboxQueue:
             entry.caller = caller
             entry.function = function_of(self._store.on_result, entry.event)
             entry.low_priority |= entry.function is None and not self.knows_task_type(entry.event)
+            entry.short_try = self._is_blocked and not entry.low_priority
             entry.schedule(now)
+            if entry.low_priority and entry.epoch:
+                self._low_priority.add(entry)
             if self._observer is not None and not entry.low_priority:
                 self._observer.arrived(entry.event)
         self._waiting.add(entries)
@@ -155,14 +169,17 @@ class InboxQueue:
                 with idle():  # each transaction is watched itself
                     decision, decided = await caller.decided.get()
                 undecided -= len(decided)
-                self._notify_left(decided)
+                self._on_left(decided)
                 yield decision, decided
         finally:
             caller.has_left = True
             if undecided:
-                self._notify_left(entries)
+                self._on_left(entries)
 
-    def _notify_left(self, entries: Sequence[Entry]) -> None:
+    def _on_left(self, entries: Sequence[Entry]) -> None:
+        self._low_priority.difference_update(entries)
+        if not self._low_priority:
+            self._waiting.forget_retries()
         if self._observer is not None:
             for entry in entries:
                 self._observer.left(entry.event)
@@ -194,26 +211,24 @@ class InboxQueue:
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Unless `overdue`, a small batch waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), self.clock.now()
-        turn_in_s = 0.0
         while self._waiting and not self._closed and len(self._running) < self._transactions:
             if self._running and not overdue and not self._waiting.has_enough_for_batch():
-                break
-            if turn_in_s := self._waiting.seconds_until_turn(self._running.values(), now):
                 break
             if not (batch := self._waiting.take_batch(self._running.values(), now)):
                 break
             deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in batch) - now)
             calls = self._create_calls(batch, deadline)
             task = loop.create_task(self._store_batch(batch, deadline, calls), name="receiver-store")
-            task.add_done_callback(partial(self._on_transaction_done, calls))
+            task.add_done_callback(partial(self._on_transaction_done, calls, now))
             self._running[task] = batch
             self.tally.count(len(batch))
         if self._waiting and self._timer is None:
-            self._timer = loop.call_later(turn_in_s or LIMITS.patience_s, self._on_timer)
+            self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
         self._expire_waiting_entries()
+        self._hand_back_surplus()
         self._start_transactions(overdue=True)
 
     def _create_calls(self, batch: list[Entry], deadline: float) -> HandlerCalls | None:
@@ -226,17 +241,21 @@ class InboxQueue:
     async def _store_batch(self, batch: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         # The context variable needs no reset, because this coroutine has an asyncio task of its own.
         ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in batch})
+        now = asyncio.get_running_loop().time
         if self._find_discarded is not None:
-            left_s = deadline - asyncio.get_running_loop().time()
             await mark_discarded(
-                self._find_discarded, batch, self._waiting, has_handler=self.has_handler, budget_s=left_s
+                self._find_discarded, batch, self._waiting, has_handler=self.has_handler, budget_s=deadline - now()
             )
+        if self.has_handler and self._store.expects_duplicates:
+            await mark_stored(self._store, self._waiting, budget_s=deadline - now())
         discarded = {entry for entry in batch if entry.is_discarded}
         wanted = [entry.event for entry in batch if entry not in discarded]
         verdicts = iter(await self._store.apply_batch(wanted, deadline, calls))
         return [Discarded() if entry in discarded else next(verdicts) for entry in batch]
 
-    def _on_transaction_done(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
+    def _on_transaction_done(
+        self, calls: HandlerCalls | None, started_at: float, task: asyncio.Task[list[Verdict]]
+    ) -> None:
         batch = self._running.pop(task)
         error: Exception | None = None
         try:
@@ -250,12 +269,23 @@ class InboxQueue:
             if self._observer is not None:
                 for event, took_s in calls.durations:
                     self._observer.called(event, took_s)
+        self._note_speed(batch, calls, error, started_at)
         if error is None:
             self._decide(batch, results)
         else:
             self._on_batch_failed(batch, calls, error)
         # After the callers have had their turn, so that their next events can join the next batch.
         asyncio.get_running_loop().call_soon(self._start_transactions)
+
+    def _note_speed(
+        self, batch: list[Entry], calls: HandlerCalls | None, error: Exception | None, started_at: float
+    ) -> None:
+        was_stuck = error is not None and calls is not None and calls.was_stuck(error)
+        if error is None or not batch[0].low_priority:
+            self._is_blocked = was_stuck or (error is not None and all(entry.short_try for entry in batch))
+        if not was_stuck:  # that says nothing about the events behind it
+            decided = batch if error is None else batch[:1]  # the rest of a failed batch is tried again
+            self._capacity.note(len(decided), self._waiting.batches_of(decided), started_at, self.clock.now())
 
     def _on_batch_failed(self, batch: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
         if isinstance(error, CommitUnconfirmed):
@@ -290,9 +320,18 @@ class InboxQueue:
             _log.warning("smaller batches after a deadlock", batch_size=after, todo=_DEADLOCK_ADVICE)
 
     def _expire_waiting_entries(self) -> None:
-        if expired := self._waiting.take_expired(self._conditions()):
+        self._give_up_waiting(self._waiting.take_expired(self._conditions()))
+
+    def _hand_back_surplus(self) -> None:
+        """After a slowdown, let other receivers have what cannot begin soon."""
+        held = len(self._waiting) + sum(map(len, self._running.values()))
+        if (surplus := held - len(self._low_priority) - self._capacity.deliveries) > 0:
+            self._give_up_waiting(self._waiting.take_surplus(surplus, waiting_since=self.clock.now() - HORIZON_S))
+
+    def _give_up_waiting(self, entries: list[Entry]) -> None:
+        if entries:
             timeout = QueueTimeout(None, Kind.RETRY, Stage.OPENING, "it waited behind other events")
-            self._decide(expired, [TryResult(timeout)] * len(expired))
+            self._decide(entries, [TryResult(timeout)] * len(entries))
 
     def _conditions(self) -> Conditions:
         is_draining = self._closed or self._draining.is_set()
@@ -306,12 +345,16 @@ class InboxQueue:
             failure = None if isinstance(result.verdict, Applied) else self._record_failure(entry, result)
             decision = decide(entry, result, conditions)
             entry.sent = isinstance(decision, Acknowledge)
+            if entry.low_priority and not (result.is_batch_failure or isinstance(result.verdict, QueueTimeout)):
+                self._waiting.note_retry(has_succeeded=entry.sent)
             if not isinstance(decision, TryAgain):
                 final.setdefault((entry.caller, decision), []).append(entry)
                 continue
             entry.largest_batch = decision.largest_batch
             if decision.largest_batch == 1:
                 entry.low_priority, entry.short_try = True, False
+                if entry.epoch and not entry.caller.has_left:
+                    self._low_priority.add(entry)
             # Without a failure of its own, the entry only repeats because its batch has failed, and needs no delay.
             if failure is None:
                 self.tally.alone_after_group += int(decision.largest_batch == 1)

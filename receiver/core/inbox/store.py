@@ -101,7 +101,7 @@ class Store:
         self._admit = admit
         self._earlier_names = earlier_names
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-        self._expects_duplicates = False
+        self.expects_duplicates = False
         """Whether the last lookup has found any. Duplicates come in runs, as after a crash or in a replay."""
 
     async def apply(self, event: Event, *, budget_s: float = STORE_TIMEOUT_S) -> Applied:
@@ -156,7 +156,7 @@ class Store:
         with a `lookup` in the inbox. After NOT_NEWER, it must `compare` with the views, but needs no lookup, because
         the INSERT has just found no duplicate.
         """
-        lookup, compare = self._expects_duplicates, False
+        lookup, compare = self.expects_duplicates, False
         verdicts: dict[str, Verdict] = {}
         duplicate_rounds = not_newer_rounds = 0
         while True:
@@ -205,7 +205,7 @@ class Store:
         rows = await self._lane.read(
             lambda tx: tx.fetch_last(SELECT_MANY, parameters), budget_s=self._seconds_left(deadline)
         )
-        self._expects_duplicates = bool(rows)
+        self.expects_duplicates = bool(rows)
         return {
             event_id: _DUPLICATE[bool(applied)]
             if sha256 == digests[event_id]

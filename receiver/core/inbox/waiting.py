@@ -4,12 +4,11 @@ The rules for batches are:
 
 1. Events that arrive during a transaction go together. With a handler, the size of batches follows its speed.
 2. The events of one task are stored one after the other, in the order in which they arrived.
-3. An event has a low priority if it was delivered before, must run alone, or has a type that the handler does not know.
-   Such events share no transaction with the others, and get at most half of the transactions.
+3. An event has a low priority if it was tried before, must run alone, or has a type that the handler does not know.
+   Such events share no transaction with the others, and get at most half of the transactions. They get all while they
+   succeed and no other event waits, as after a fix.
 4. After a deadlock, all batches are smaller, and grow slowly; see `sizing`.
 5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
-6. Batches of queued writes take turns. Side by side, they would mostly wait for each other's rows, and a request of the
-   application for all of them. So a further one only begins once the newest transaction has run for `patience_s`.
 """
 
 from __future__ import annotations
@@ -44,6 +43,7 @@ class WaitingEntries:
         self._transactions = transactions
         self._in_order = in_order
         self._entries: deque[Entry] = deque()
+        self._do_retries_succeed: bool | None = None
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -61,25 +61,31 @@ class WaitingEntries:
     def take_expired(self, conditions: Conditions) -> list[Entry]:
         """Take the entries whose next try may no longer begin."""
         late = {entry for entry in self._entries if conditions.now > entry.start_by or conditions.forbid_retry(entry)}
-        expired = [entry for entry in self._entries if entry in late]
-        self._entries = deque(entry for entry in self._entries if entry not in late)
-        return expired
+        return self._take(late)
 
-    def seconds_until_turn(self, running: Collection[list[Entry]], now: float) -> float:
-        """Return for how long rule 6 holds back the next batch. It only does if all waiting calls take turns."""
-        left_s = max((batch[0].sent_at + LIMITS.patience_s - now for batch in running), default=0.0)
-        if left_s <= 0:
-            return 0.0
-        with_call = [entry for entry in self._entries if entry.function is not None]
-        return left_s if with_call and all(map(self._takes_turns, with_call)) else 0.0
+    def take_surplus(self, count: int, waiting_since: float) -> list[Entry]:
+        """Take up to so many of the newest deliveries that have waited since that time, and were never tried.
 
-    def _takes_turns(self, entry: Entry) -> bool:
-        """Single events, and batches that the user has limited, cannot make up for lost concurrency by growing.
-
-        A short try is there to get past many blocked events quickly.
+        Those with a low priority stay, because they take no room from the others.
         """
-        can_grow = 1 < self._full_batch(entry) < self._batch_size
-        return self._sizer.only_queues(entry.event) and can_grow and not entry.short_try
+        surplus: list[Entry] = []
+        staying_task_ids: set[str] = set()  # a later event of a task must not overtake one that goes back to Orbit
+        for entry in reversed(self._entries):
+            may_leave = entry.epoch and not (entry.low_priority or entry.started) and entry.not_before <= waiting_since
+            if may_leave and len(surplus) < count and entry.event.task_id not in staying_task_ids:
+                surplus.append(entry)
+            else:
+                staying_task_ids.add(entry.event.task_id)
+        return self._take(set(surplus))
+
+    def _take(self, chosen: Collection[Entry]) -> list[Entry]:
+        taken = [entry for entry in self._entries if entry in chosen]
+        self._entries = deque(entry for entry in self._entries if entry not in chosen)
+        return taken
+
+    def batches_of(self, entries: Sequence[Entry]) -> float:
+        """Return how many batches these entries would fill now."""
+        return sum(1 / self._full_batch(entry) for entry in entries)
 
     def has_enough_for_batch(self) -> bool:
         first = self._entries[0]
@@ -90,9 +96,24 @@ class WaitingEntries:
 
     def _full_batch(self, entry: Entry) -> int:
         """Return how many entries like this one fill a batch. In a mixed batch, each takes its share."""
-        if entry.function is None:  # it locks none of the user's rows
+        if entry.function is None or entry.is_stored:  # it locks none of the user's rows
             return self._batch_size
         return self._sizer.largest_batch(entry.event)
+
+    def note_retry(self, *, has_succeeded: bool) -> None:
+        """Note the try of an event with a low priority. One failure outweighs all successes, until `forget_retries`.
+
+        Calls that wait for each other's rows also succeed in turn, and more of them at once would only time out more.
+        """
+        self._do_retries_succeed = has_succeeded and self._do_retries_succeed is not False
+
+    def forget_retries(self) -> None:
+        self._do_retries_succeed = None
+
+    def _is_low_priority_full(self, running: Collection[list[Entry]]) -> bool:
+        if sum(batch[0].low_priority for batch in running) < max(1, self._transactions // 2):
+            return False
+        return not (self._do_retries_succeed and all(entry.low_priority for entry in self._entries))
 
     def take_batch(self, running: Collection[list[Entry]], now: float) -> list[Entry]:
         """Take the oldest entry that can begin, and the next ones that can go with it."""
@@ -101,8 +122,7 @@ class WaitingEntries:
         for running_batch in running:
             for entry in running_batch:
                 busy_ids.update((entry.event.task_id, entry.event.event_id))
-        low_priority_running = sum(running_batch[0].low_priority for running_batch in running)
-        is_low_priority_full = low_priority_running >= max(1, self._transactions // 2)
+        is_low_priority_full = self._is_low_priority_full(running)
 
         batch: list[Entry] = []
         skipped: list[Entry] = []
@@ -124,7 +144,7 @@ class WaitingEntries:
                     skipped.append(entry)
                     break
                 max_entries = min(max_entries, entry.largest_batch)
-                entry.sent, entry.sent_at = True, now
+                entry.sent = True
                 batch.append(entry)
             else:
                 skipped.append(entry)

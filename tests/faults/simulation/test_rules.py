@@ -35,6 +35,10 @@ def test_short_tries_get_past_many_locked_rows():
     assert longest_latency_s([Result(task, at=1) for task in range(100)], beside_locked=40) < 4
 
 
+def test_short_tries_reach_the_results_that_a_small_capacity_has_left_in_orbit():
+    assert longest_latency_s([Result(task, at=1) for task in range(100)], beside_locked=200) < 8
+
+
 def test_a_short_try_allows_for_a_slow_function():
     results = [Result(0, SLOW), *(Result(task, SLOW, at=1) for task in range(1, 41))]
     assert longest_latency_s(results, beside_locked=8) < 6
@@ -42,6 +46,30 @@ def test_a_short_try_allows_for_a_slow_function():
 
 def test_redeliveries_leave_transactions_for_new_results():
     assert longest_latency_s([Result(task, at=10 + task / 4) for task in range(100)], beside_locked=40) < 0.5
+
+
+def test_blocked_results_that_have_waited_out_their_lease_still_leave_room():
+    quick = [Result(2000 + number, at=0.5) for number in range(300)]
+    later = [Result(task, at=20 + task / 4) for task in range(140)]
+    locked = [Result(1000 + row, at=1, rows=[row]) for row in range(300)]
+    latencies_s = run(quick + locked + later, [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=range(300))]).latencies_s
+    assert max(latencies_s[result.event_id] for result in later) < 0.5
+
+
+def test_hanging_retries_leave_room_for_slow_results():
+    hanging = [Result(1000 + number, SLOW, flaw=Flaw.CALL_HANGS) for number in range(30)]
+    good = [Result(task, SLOW, at=20) for task in range(100)]
+    latencies_s = run([Result(2000, SLOW), *hanging, *good]).latencies_s
+    assert max(latencies_s[result.event_id] for result in good) < 1.25 * len(good) * SLOW.call_s / 2
+
+
+def test_retries_that_succeed_get_all_transactions():
+    """Each result is postponed before the lock ends, and the receiver restarts."""
+    results = [Result(task, at=1, rows=[task], extra_s=0.5) for task in range(200)]
+    faults = [Fault(Trouble.LOCKED_ROWS, lasts_s=100, rows=range(200)), Fault(Trouble.DRAIN, at=95, lasts_s=20)]
+    history = run(results, faults, delivery_s=0.1)
+    stored_at = sorted(history.acknowledged_at.values())
+    assert stored_at[-1] - stored_at[0] < 1.25 * len(results) * 0.5 / 4
 
 
 def test_a_start_on_a_backlog_of_slow_calls_wastes_nothing():
@@ -55,7 +83,8 @@ def test_a_sudden_slowdown_is_not_taken_for_a_locked_row(style):
     function = Function(style=style)
     quick = [Result(1000 + task, function) for task in range(100)]
     history = run([*quick, *(Result(task, function, at=1, extra_s=0.2) for task in range(60))])
-    assert "releases" not in history.trace_text()
+    delays_s = [words[3] for _, words in history.trace if words[0] == "orbit requeues"]
+    assert set(delays_s) == {0}
 
 
 def test_a_function_that_begins_to_fail_wastes_few_calls():
@@ -109,14 +138,7 @@ def test_a_run_of_duplicates_is_not_inserted_first():
     assert 0 < history.trace_text().count("DuplicateKey") <= history.scenario.transactions
 
 
-def test_batches_of_queued_writes_take_turns():
-    requests = [Fault(Trouble.LOCKED_ROWS, at=0.1 + number / 100, lasts_s=0, rows=[0]) for number in range(20)]
-    function = Function("queueing", Style.QUEUEING, statement_s=0.0003)
-    history = run([Result(task, function, rows=[0]) for task in range(1000)], requests, round_trip_s=0.001)
-    assert history.trace_text().count("waits for") < 2 * len(requests)
-
-
-def test_a_blocked_batch_holds_up_queued_writes_for_one_turn():
+def test_a_blocked_batch_hardly_holds_up_queued_writes():
     earlier = [Result(1000 + task, QUEUEING) for task in range(20)]
     later = [Result(task, QUEUEING, at=1.01) for task in range(1, 101)]
     blocked = Result(0, QUEUEING, at=1, rows=[0])
@@ -125,7 +147,7 @@ def test_a_blocked_batch_holds_up_queued_writes_for_one_turn():
 
 
 @pytest.mark.parametrize(("function", "batch_size"), [(Function(), None), (QUEUEING, 1), (QUEUEING, 4)])
-def test_other_batches_keep_four_transactions(function, batch_size):
+def test_small_batches_use_four_transactions(function, batch_size):
     results = [Result(task, function, rows=[task]) for task in range(100)]
     four, one = (run(results, round_trip_s=0.002, batch_size=batch_size, transactions=count).rate for count in (4, 1))
     assert four > 2.5 * one
@@ -137,6 +159,11 @@ def test_calls_under_one_lock_lose_no_attempt_and_little_time(call_s, count):
     history = simulate(Scenario([Result(task, function, at=task / 100, rows=[0]) for task in range(count)]))
     assert history.violation is None
     assert history.rate > 0.6 / call_s
+
+
+def test_retries_that_wait_for_each_other_keep_to_half_of_the_transactions():
+    function = Function("locking", statement_s=0.5)
+    assert run([Result(task, function, at=task / 100, rows=[0]) for task in range(60)]).rate > 0.95
 
 
 @pytest.mark.parametrize("style", [Style.QUEUEING, Style.BATCH])

@@ -74,6 +74,7 @@ class Session:
         self._held = {}
         self._wanted = None
         database.sessions[self.id] = self
+        database.history.transactions_at.append(now())
 
     @property
     def is_open(self):

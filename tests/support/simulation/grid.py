@@ -12,9 +12,11 @@ from tests.support.simulation.run import simulate
 from tests.support.simulation.scenario import Function, Result, Scenario, Style
 
 CALLS_S = (0.001, 0.03, 0.2, 0.6, 3)
+INSERTS_S = (0.001, 0.01)
 ROUND_TRIPS_S = (0.001, 0.02)
 BACKLOG = 200
 TRICKLE = 20
+DUPLICATES = 1500
 MORNING_S = 100
 """When the measured results begin to arrive. All earlier ones are stored by then."""
 
@@ -22,20 +24,18 @@ WASTE = 1.25
 """The factor for calls and for time."""
 START_S = 0.5
 """For connecting, and for the first small batches."""
-TURNS_S = 0.25
-"""Batches of queued writes grow only once in each turn, so they need longer to recover from a slow past."""
 EXTRA_HOLD_S = 0.05
 """How much longer than a single result a batch may keep rows locked."""
 INTERRUPTION_S = 1
 """After a sudden slowdown, a receiver may lose the batches that are under way, and so much time."""
-FIRST_LEASE_S = 24
-"""What has waited for longer is delivered again, and redeliveries only get half of the transactions."""
 
 
 class Kind(StrEnum):
     PLAIN = auto()
     QUEUEING = auto()
     QUEUEING_ON_ONE_ROW = auto()
+    QUEUEING_SLOW_INSERT = auto()
+    """Its time is spent in MySQL, as for a page from disk, and it shares no row."""
     BATCH_LOOP = auto()
     """A batch function that takes its time for each result."""
     BATCH_AT_ONCE = auto()
@@ -46,6 +46,7 @@ _STYLES = {
     Kind.PLAIN: Style.PLAIN,
     Kind.QUEUEING: Style.QUEUEING,
     Kind.QUEUEING_ON_ONE_ROW: Style.QUEUEING,
+    Kind.QUEUEING_SLOW_INSERT: Style.QUEUEING,
     Kind.BATCH_LOOP: Style.BATCH,
     Kind.BATCH_AT_ONCE: Style.BATCH,
 }
@@ -101,9 +102,11 @@ class Day:
             each_s /= 8
         elif self.kind is not Kind.PLAIN and self.call_s < 0.1:
             each_s = self.call_s + (self.alone_s - self.call_s) / 8
-        # One receiver can hold the whole backlog, so further ones need not help.
+        # A quick receiver can hold the whole backlog, so further ones need not help; see `fleet`.
         total_s = BACKLOG * each_s / Scenario.transactions
-        return total_s + max(0, total_s - FIRST_LEASE_S)
+        if self.kind is Kind.QUEUEING_ON_ONE_ROW:  # the transactions follow each other
+            return max(total_s, BACKLOG * (self.alone_s - self.call_s) / 8)
+        return total_s
 
     def results(self):
         count, gap_s = (BACKLOG, 0) if self.load is Load.BACKLOG else (TRICKLE, self.alone_s / 2)
@@ -113,18 +116,50 @@ class Day:
         """They come in bursts, each of which goes to a random receiver."""
         if self.past is Past.COLD:
             return []
-        call_s, burst = (min(CALLS_S), 50) if self.past is Past.QUICKEST else (max(CALLS_S), 2)
+        times_s = _times_of(self.kind)
+        call_s, burst = (min(times_s), 50) if self.past is Past.QUICKEST else (max(times_s), 2)
         bursts = 3 * self.receivers
         return [self._result(BACKLOG + number, call_s, at=10 * (number % bursts)) for number in range(bursts * burst)]
 
     def _result(self, task, call_s, at):
         style, rows = _STYLES[self.kind], [0 if self.kind is Kind.QUEUEING_ON_ONE_ROW else task]
+        if self.kind is Kind.QUEUEING_SLOW_INSERT:
+            return Result(task, Function(style=style, call_s=0, statement_s=call_s), at)
         if self.kind is Kind.BATCH_AT_ONCE:
             return Result(task, Function(style=style, call_s=call_s), at, rows)
         return Result(task, Function(style=style, call_s=0), at, rows, extra_s=call_s)
 
 
-DAYS = [Day(*values) for values in product(Kind, CALLS_S, ROUND_TRIPS_S, Load, Past, [1, 3])]
+@dataclass(frozen=True)
+class DayOfDuplicates:
+    """A receiver starts on results that are stored, as after a restore of Orbit, and then gets new ones."""
+
+    style: Style
+    call_s: float
+
+    def __str__(self):
+        return f"duplicates-{self.style}-{self.call_s}"
+
+    def measure(self):
+        function = Function(style=self.style, call_s=0)
+        tasks = range(DUPLICATES + BACKLOG)
+        results = [Result(task, function, extra_s=self.call_s, is_stored=task < DUPLICATES) for task in tasks]
+        history = simulate(Scenario(results, receivers=1))
+        assert history.violation is None
+        last_at = max(history.acknowledged_at[result.event_id] for result in results if result.is_stored)
+        lookups = sum(at <= last_at for at in history.transactions_at)
+        return [
+            Figure("lookups for a duplicate", lookups / DUPLICATES, 1 / 8),
+            Figure("calls for a new result", history.calls.total() / BACKLOG, WASTE),
+        ]
+
+
+def _times_of(kind):
+    return INSERTS_S if kind is Kind.QUEUEING_SLOW_INSERT else CALLS_S
+
+
+DAYS = [Day(kind, *values) for kind in Kind for values in product(_times_of(kind), ROUND_TRIPS_S, Load, Past, [1, 3])]
+DAYS_OF_DUPLICATES = [DayOfDuplicates(*values) for values in product(Style, [0.001, 0.6])]
 
 
 def measure(day):
@@ -139,11 +174,10 @@ def measure(day):
     # Each receiver finds out about a slowdown by itself, and may need two rounds of batches to adapt.
     surprises = day.receivers if day.has_slowdown else 0
     lost_s = INTERRUPTION_S if day.has_slowdown else 0
-    start_s = START_S + (TURNS_S if _STYLES[day.kind] is Style.QUEUEING and day.past is Past.SLOWEST else 0)
     return [
         Figure("seconds to the first row", min(stored_after_s), day.alone_s + START_S + lost_s),
         Figure("calls for a result", calls / len(results), WASTE + surprises),
-        Figure("seconds to the last row", max(stored_after_s), WASTE * day.ideal_s + start_s + lost_s),
-        Figure("longest lock", max(history.lock_holds_s), hold_s + lost_s),
+        Figure("seconds to the last row", max(stored_after_s), WASTE * day.ideal_s + START_S + lost_s),
+        Figure("longest lock", max(history.lock_holds_s, default=0), hold_s + lost_s),
         Figure("long locks", long_holds, 2 * scenario.transactions * surprises),
     ]

@@ -28,6 +28,8 @@ class History:
         """Of good results, by event id."""
         self.batches = []
         """The number of results in each committed transaction."""
+        self.transactions_at = []
+        """When each has begun, also those that only read."""
         self.calls = Counter()
         """How often a function has got each result, by event id."""
         self.deadlocks = 0

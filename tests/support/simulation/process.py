@@ -6,8 +6,9 @@ from collections import defaultdict
 from orbit.mysql.errors import DatabaseError
 from orbit.sdk import Unavailable
 from receiver.core.consume.deliveries import DeliveryHandler
-from receiver.core.consume.path import MAX_IN_FLIGHT, MAX_IN_FLIGHT_UNBATCHED
+from receiver.core.consume.path import MAX_IN_FLIGHT_UNBATCHED
 from receiver.core.consume.services import _pause_in_outages
+from receiver.core.inbox.capacity import MAX_CAPACITY
 from receiver.core.inbox.outcome import EventRefused
 from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import STORE_TIMEOUT_S
@@ -34,7 +35,8 @@ class Process:
         scenario = self._history.scenario
         functions = [result.function for result in scenario.results if result.function]
         is_unbatched = functions and not any(function.batch for function in functions)
-        self._free = MAX_IN_FLIGHT_UNBATCHED if is_unbatched else MAX_IN_FLIGHT
+        self._most = MAX_IN_FLIGHT_UNBATCHED if is_unbatched else MAX_CAPACITY
+        self.held = 0
         self._leases_by_task = defaultdict(dict)
         self._is_paused = True
         self._has_stopped = False
@@ -58,13 +60,14 @@ class Process:
         self._main = self._start(self._run())
 
     @property
-    def room(self):
-        return 0 if self._is_paused or self._has_stopped or self._draining.is_set() else self._free
+    def capacity(self):
+        is_taking = not (self._is_paused or self._has_stopped or self._draining.is_set())
+        return min(self._most, self._queue.capacity()) if is_taking else 0
 
     def take(self, leases):
         deliveries = [lease.delivery for lease in leases]
         self._history.note(self._name, "takes", *(delivery.delivery_id for delivery in deliveries))
-        self._free -= len(leases)
+        self.held += len(leases)
         for lease in leases:
             self._leases_by_task[lease.delivery.event.task_id][lease.delivery.delivery_id, lease.delivery.epoch] = lease
         self._handling.append(self._start(self._handler(deliveries, self._end)))
@@ -139,7 +142,7 @@ class Process:
                 self._subscription.acknowledge(leases.pop(key))
             else:
                 self._subscription.release(leases.pop(key), error)
-        self._free += len(deliveries)
+        self.held -= len(deliveries)
         if isinstance(error, Unavailable):
             self.pause()
         self._subscription.wake()

@@ -20,7 +20,7 @@ from tests.support.simulation.database import Database, ServerError, Session
 from tests.support.simulation.history import History
 from tests.support.simulation.process import Process
 from tests.support.simulation.scenario import WATCHDOG_S, Flaw, Trouble, draw_scenario
-from tests.support.simulation.subscription import ATTEMPTS, LEASE_S, Subscription
+from tests.support.simulation.subscription import ATTEMPTS, LEASE_S, Subscription, event_of
 
 CI_SEEDS = range(1000)
 
@@ -77,6 +77,9 @@ class _World:
         arrivals = defaultdict(list)
         for result in scenario.results:
             arrivals[result.at].append(result.event_id)
+            if result.is_stored:
+                row = {"event_id": result.event_id, "event_sha256": event_of(result).sha256, "applied": 1}
+                self._database.rows["inbox", result.event_id] = row
         for at, event_ids in arrivals.items():
             later(at, self._subscription.offer, *event_ids)
         self._require_decisions_in_time()

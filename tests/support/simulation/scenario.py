@@ -57,6 +57,8 @@ class Result:
     flaw: Flaw | None = None
     version: int = 1
     state: str = "SUCCEEDED"
+    is_stored: bool = False
+    """Whether the inbox has it from the start."""
 
     @property
     def event_id(self):
@@ -112,6 +114,8 @@ class Scenario:
     faults: Sequence[Fault] = ()
     round_trip_s: float = 0.0005
     commit_s: float = 0.002
+    delivery_s: float = 0.005
+    """From a free place in a receiver, or from a new result, to its delivery."""
     receivers: int = 2
     transactions: int = 4
     batch_size: int | None = None

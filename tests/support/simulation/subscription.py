@@ -4,6 +4,7 @@ from collections import Counter, deque
 from dataclasses import dataclass, replace
 
 from orbit.sdk import Delivery, RetryLater, Unavailable
+from orbit.server.decide.claim import retry_room
 from receiver.core.inbox.cause import read_cause
 from receiver.core.inbox.outcome import Outcome
 from tests.support.simulation.clock import later, now
@@ -13,7 +14,6 @@ from tests.support.wire.events import an_event
 LEASE_S = 30
 SAFETY_MARGIN_S = 0.25
 ATTEMPTS = 10
-DELIVERY_S = 0.005
 
 _EVENT = an_event(1)
 _DATABASE_OUTCOMES = {Outcome.UNAVAILABLE, Outcome.UNCONFIRMED}
@@ -45,6 +45,9 @@ class Subscription:
         self.undecided = dict(history.results)
         """Results that were neither acknowledged, nor refused for a flaw of their own."""
         self._ready = deque()
+        self._due = deque()
+        """The retries: results whose delay is over."""
+        self._given_back = set()
         self._leases = {}
         self._epochs = Counter()
         self._attempts_used = Counter()
@@ -55,15 +58,25 @@ class Subscription:
         self.wake()
 
     def wake(self):
-        if self._ready and not self._is_delivering:
+        if (self._ready or self._due) and not self._is_delivering:
             self._is_delivering = True
-            later(DELIVERY_S, self._deliver)
+            later(self._history.scenario.delivery_s, self._deliver)
+
+    def _make_due(self, event_id):
+        self._due.append(event_id)
+        self.wake()
 
     def _deliver(self):
         self._is_delivering = False
         for receiver in self._history.random.sample(self.receivers, len(self.receivers)):
-            if leases := [self._lease(self._ready.popleft()) for _ in range(min(receiver.room, len(self._ready)))]:
+            leases = self._lease_first(self._ready, receiver.capacity - receiver.held)
+            room = retry_room(receiver.capacity, 0, [0] * (receiver.held + len(leases)))
+            if leases := leases + self._lease_first(self._due, room.deliveries):
                 receiver.take(leases)
+                self.wake()  # their arrival can change its capacity
+
+    def _lease_first(self, event_ids, count):
+        return [self._lease(event_ids.popleft()) for _ in range(min(count, len(event_ids)))]
 
     def _lease(self, event_id):
         self._epochs[event_id] += 1
@@ -74,7 +87,9 @@ class Subscription:
             attempt_budget=ATTEMPTS,
             deadline=now() + LEASE_S - SAFETY_MARGIN_S,
             epoch=self._epochs[event_id],
+            given_back=event_id in self._given_back,
         )
+        self._given_back.discard(event_id)
         if self._can_discard(delivery) and self._history.strikes(Trouble.DISCARD, event_id):
             self._history.discarded.add(event_id)
         lease = self._leases[event_id] = Lease(delivery, now())
@@ -137,8 +152,12 @@ class Subscription:
             history.check(not has_expired, "good result expired", event_id)
         if has_expired:
             self._decide(event_id)
+        elif delay_s:
+            later(delay_s, self._make_due, event_id)
         else:
-            later(delay_s, self.offer, event_id)
+            if not uses_attempt:
+                self._given_back.add(event_id)
+            later(0, self.offer, event_id)
 
     def _decide(self, event_id):
         self.undecided.pop(event_id, None)

@@ -276,8 +276,9 @@ async def _lease(
             server_time=now,
             event=Raw(event.encode()),
             trace=TraceContext.of_text(trace),
+            given_back=bool(given_back),
         )
-        for number, delivery_id, epoch, attempts, budget, trace, _, event in rows
+        for number, delivery_id, epoch, attempts, budget, given_back, trace, _, event in rows
     }
 
 

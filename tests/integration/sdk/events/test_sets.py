@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from orbit.protocol.json.values import new_id
-from orbit.sdk import Credentials, EventConsumer, OrbitClient, Secret
+from orbit.sdk import Credentials, EventConsumer, OrbitClient, RetryLater, Secret
 from orbit.sdk.events import consumer as consumers
 from orbit.sdk.events.handling import SetHandler
 from orbit.server.services.events.deliveries import claim
@@ -181,3 +181,33 @@ async def test_a_busy_consumer_groups_the_acks_of_a_backlog(node, credentials, a
         await consumer.until(lambda counts: counts.acknowledged == 3)
     _, second, third = await deliveries(platform_dsn, subscription)
     assert second["acked_at"] == third["acked_at"]
+
+
+async def test_a_handler_changes_its_capacity_and_knows_what_it_gave_back(node, credentials, api):
+    subscription = await subscribe(api)
+    for _ in range(6):
+        await cancelled_task(api)
+    capacity, sets = [4], asyncio.Queue()
+
+    async def handle(several, end):
+        await sets.put((several, end))
+        await asyncio.Future()
+
+    handler = SetHandler(handle, 500, capacity=lambda: capacity[0])
+    async with consuming(node, credentials, subscription, handler) as consumer:
+        first, end = await sets.get()
+        capacity[0] = 2
+        end(first[1:3], RetryLater(0, started=False))
+        end(first[3:], RetryLater(3600, started=False))
+        second, end_second = await sets.get()
+        assert [(one.epoch, one.given_back) for one in (*first, *second)] == [(1, False)] * 4 + [(2, True)]
+        end_second(second, RetryLater(0.001, started=False))
+        capacity[0] = 500
+        end(first[:1], None)
+        later = []
+        while len(later) < 4:
+            several, end = await sets.get()
+            later += several
+            end(several, None)
+        await consumer.stop(0)
+    assert sorted((one.epoch, one.given_back) for one in later) == [(1, False), (1, False), (2, True), (3, False)]

@@ -26,6 +26,7 @@ class Scripted:
     """Answers each transaction with the next entry. Without one, it waits for ever. `groups` has their event ids."""
 
     on_result = None
+    expects_duplicates = False
 
     def __init__(self, *answers: Applied | Exception) -> None:
         self._answers = list(answers)

@@ -19,6 +19,8 @@ CALL_S = {"quick": HOLD_TARGET_S / 15.5, "slow": 2 * HOLD_TARGET_S, "batch": 2 *
 
 
 class TimedStore:
+    expects_duplicates = False
+
     def __init__(self):
         router = Router()
         router.on("quick", "slow")(lambda transaction, event: None)
