@@ -34,9 +34,9 @@ class Backlog(NamedTuple):
 class Inbox:
     """One side. `gather` makes a backlog of so many results."""
 
-    def __init__(self, gather: Callable[[int], Backlog]) -> None:
+    def __init__(self, gather: Callable[[int], Backlog], results_per_s: float = 40.0) -> None:
         self._gather = gather
-        self.results_per_s = 40.0
+        self.results_per_s = results_per_s
 
     def backlog_for(self, requests: int) -> Backlog:
         """Return a backlog that lasts for a little more than so many requests, at the latest rate."""

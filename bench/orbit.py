@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from bench.harness.meters import statements
 from bench.harness.system import System
+from orbit.protocol.json.values import new_id
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sandbox.stack import Sandbox, open_sandbox
-from orbit.sdk import OrbitClient
+from orbit.sdk import CreateSubscription, EventType, OrbitClient
 from receiver.core.setup.install import init
 
 if TYPE_CHECKING:
@@ -52,6 +53,15 @@ class Orbit(System):
                 return await what(client)
 
         return asyncio.run(work())
+
+    def subscribe(self) -> str:
+        """Create a subscription to cancelled tasks that belongs to no receiver. Return its id."""
+
+        async def create(client: OrbitClient) -> str:
+            request = CreateSubscription(queue_id=client.credentials.queue_id, event_types=[EventType.CANCELLED])
+            return (await client.create_subscription(new_id(), request)).subscription_id
+
+        return self.call(create)
 
     def statements(self, account: DSN) -> Counter[str]:
         """The number of statements of an account so far."""

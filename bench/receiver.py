@@ -14,21 +14,27 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bench.harness.agent import ROOT, START_S, AgentFailed
+from bench.harness.agent import ROOT, START_S, STOP_S, AgentFailed
 from bench.harness.meters import peak_mib
-from bench.harness.peer import wait_until
+from bench.harness.peer import POLL_S, wait_until
 from orbit.protocol.json.values import new_id
 from orbit.sandbox.processes.child import end, spawn, tail
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    import signal
+    from collections.abc import Iterator, Sequence
 
     from bench.harness.agent import Agent
     from bench.orbit import Orbit
 
 START: Final = "from orbit.launch import receiver; receiver()"
+CONSUME: Final = ("-c", START, "consume")
 COPIES: Final = 50_000
 """The maximum number of events that one statement copies."""
+
+
+def _time_of(record: dict[str, str]) -> float:
+    return datetime.fromisoformat(record["timestamp"]).timestamp()
 
 
 class _Process:
@@ -45,7 +51,7 @@ class _Process:
         while (line := self._log.readline()).endswith(b"\n"):
             record = msgspec.json.decode(line)
             if record["message"] in {"event applied", "event stale", "event duplicate"}:
-                yield record["task_id"], datetime.fromisoformat(record["timestamp"]).timestamp()
+                yield record["task_id"], _time_of(record)
         self._log.seek(-len(line), os.SEEK_CUR)
         self._check_alive()
 
@@ -53,6 +59,11 @@ class _Process:
         """Return whether it has finished its start."""
         self._check_alive()
         return b'"consuming"' in self._path.read_bytes()
+
+    def consuming_since(self) -> float:
+        """Return the wall clock time at which it has finished its start."""
+        line = next(line for line in self._path.read_bytes().splitlines() if b'"consuming"' in line)
+        return _time_of(msgspec.json.decode(line))
 
     def _check_alive(self) -> None:
         if self.process.poll() is not None:
@@ -67,16 +78,30 @@ class _Process:
 class Receiver:
     """One or more running receivers that share a subscription.
 
-    `committed` has the wall clock time of each commit, by task.
+    `committed` has the wall clock time of each commit, by task. `program` has Python's arguments. Another one than
+    `receiver consume` must log its start and its commits in the same way.
     """
 
-    def __init__(self, orbit: Orbit, producer: Agent, subscription_id: str, environ: dict[str, str]) -> None:
+    def __init__(
+        self,
+        orbit: Orbit,
+        producer: Agent,
+        subscription_id: str,
+        environ: dict[str, str],
+        program: Sequence[str] = CONSUME,
+    ) -> None:
+        self._program = program
         self._environ = environ
         self._orbit = orbit
         self._producer = producer
         self.subscription_id = subscription_id
-        self._processes: list[_Process] = []
+        self._processes: dict[int, _Process] = {}
         self.committed: dict[str, float] = {}
+
+    @property
+    def pids(self) -> list[int]:
+        """The ids of the running processes."""
+        return list(self._processes)
 
     def start(self) -> int:
         """Start one more process. Return its id."""
@@ -84,17 +109,25 @@ class Receiver:
         with log_path.open("wb") as log:
             process = spawn(
                 # Python then imports the code in this folder, which can be that of another commit.
-                [sys.executable, "-c", START, "consume"],
+                [sys.executable, *self._program],
                 environ=self._environ | {"ORBIT_SUBSCRIPTION_ID": self.subscription_id},
                 folder=ROOT,
                 stderr=log,
             )
-        self._processes.append(_Process(process, log_path))
+        self._processes[process.pid] = _Process(process, log_path)
         return process.pid
+
+    def stop(self, pid: int, how: signal.Signals) -> None:
+        """End one process with this signal."""
+        self._read_commits()
+        stopped = self._processes.pop(pid)
+        stopped.process.send_signal(how)
+        stopped.process.wait(STOP_S)
+        stopped.end()
 
     def end(self) -> None:
         """End the processes, and pause the subscription."""
-        for process in self._processes:
+        for process in self._processes.values():
             process.end()
         self.pause()
 
@@ -134,31 +167,52 @@ class Receiver:
 
     def peak_mib(self) -> float:
         """Return the most memory that one of the processes has had since its start."""
-        return max(peak_mib(receiver.process.pid) for receiver in self._processes)
+        return max(map(peak_mib, self._processes))
 
     def until_consuming(self) -> None:
         """Wait until each process has finished its start."""
-        for process in self._processes:
+        for process in self._processes.values():
             wait_until(process.is_consuming, "the receiver is ready", START_S)
+
+    def consuming_since(self, pid: int) -> float:
+        """Return the wall clock time at which a process has finished its start."""
+        return self._processes[pid].consuming_since()
 
     def until_committed(self, count: int) -> None:
         """Wait until this number of events, counted from the start, is committed."""
 
         def enough() -> bool:
-            for process in self._processes:
-                self.committed.update(process.committed())
+            self._read_commits()
             return len(self.committed) >= count
 
         wait_until(enough, f"{count} events committed")
 
-    def until_acknowledged(self) -> None:
+    def times_of(self, task_ids: Sequence[str]) -> list[float]:
+        """Wait until the results of these tasks are committed. Return the wall clock times."""
+
+        def all_logged() -> bool:
+            self._read_commits()
+            return all(task_id in self.committed for task_id in task_ids)
+
+        wait_until(all_logged, f"{len(task_ids)} results committed")
+        return [self.committed[task_id] for task_id in task_ids]
+
+    def until_acknowledged(self, poll_s: float = POLL_S) -> None:
         """Wait until the platform has received the acknowledgement of every delivery."""
         # Four short ranges of ix_deliveries_claim. The query does not read acknowledged deliveries.
         query = (
             "SELECT 1 FROM deliveries WHERE subscription_id = %s AND (in_window, state) IN"
             " ((0, 'PENDING'), (1, 'PENDING'), (1, 'LEASED'), (1, 'EXPIRED')) LIMIT 1"
         )
-        wait_until(lambda: not self._orbit.sql(query, self.subscription_id), "all deliveries acknowledged")
+        wait_until(
+            lambda: not self._orbit.sql(query, self.subscription_id), "all deliveries acknowledged", poll_s=poll_s
+        )
+
+    def _read_commits(self) -> None:
+        for process in self._processes.values():
+            for task_id, at in process.committed():
+                # A result that was committed but not acknowledged comes again, and is logged as a duplicate.
+                self.committed[task_id] = min(at, self.committed.get(task_id, at))
 
     def _copy(self, copies: int, event_id: str, task_id: str, delivery_no: int) -> None:
         """Copy an event and its delivery this number of times."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from concurrent.futures import ThreadPoolExecutor
+import time
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
 from sqlalchemy import URL, text
@@ -14,6 +15,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from bench.agents.inbox import LANES, NAME, arguments, make_events
 from bench.events import QUEUE
 from bench.harness.agent import serve
+from bench.harness.arrivals import arrivals
 from bench.harness.wallets import CREDIT, RECORD, WALLETS
 from bench.harness.work import side_by_side, timed
 from orbit.mysql.dsn import DSN
@@ -39,7 +41,7 @@ def _store_with_django(rows: Rows) -> None:
 
 
 async def main(dsn: DSN, library: str) -> None:
-    """Answer commands. `prepare` makes a list of results with their digests, and `store` stores it."""
+    """Answer commands. `prepare` makes a list of results with their digests, and the others store it."""
     url = URL.create("mysql+aiomysql", dsn.user, dsn.password, *dsn.hosts[0], dsn.database)
     engine = create_async_engine(url, pool_size=LANES, isolation_level="READ COMMITTED")
     threads = ThreadPoolExecutor(LANES)  # each keeps its connection of Django
@@ -68,8 +70,25 @@ async def main(dsn: DSN, library: str) -> None:
     async def store() -> dict[str, Any]:
         return await timed(side_by_side(store_in_thread if library == "Django" else store_one, backlog, LANES))
 
+    async def store_steadily(rate: float) -> dict[str, Any]:
+        """Let the results arrive at this rate. Return the milliseconds from each one's arrival to its commit."""
+        loop, lanes = asyncio.get_running_loop(), asyncio.Semaphore(LANES)
+
+        async def store_in_turn(rows: Rows, arrived: float) -> float:
+            async with lanes:
+                await store_one(rows)
+            return (time.monotonic() - arrived) * 1000
+
+        def arrive() -> list[Future[float]]:
+            return [
+                asyncio.run_coroutine_threadsafe(store_in_turn(backlog[number], time.monotonic()), loop)
+                for number in arrivals(len(backlog), rate)
+            ]
+
+        return {"ms": [await asyncio.wrap_future(stored) for stored in await asyncio.to_thread(arrive)]}
+
     try:
-        await serve(prepare=prepare, store=store)
+        await serve(prepare=prepare, store=store, store_steadily=store_steadily)
     finally:
         await engine.dispose()
 

@@ -15,16 +15,21 @@ if TYPE_CHECKING:
 KINDS: Final = 100
 
 
-def arrivals(tasks: int, rate: float) -> Iterator[int]:
-    """Yield the number of each task when it is due, at the same times in every call. A late one moves no other.
+def due_times(tasks: int, rate: float) -> list[float]:
+    """Return when each task is due, on the monotonic clock. The times from now are the same in every call.
 
     The gaps are exponential, and stretched so that even a few tasks have exactly this mean rate.
     """
     chance = random.Random(0)
     times = list(accumulate(chance.expovariate(1) for _ in range(tasks)))
     begun, stretch = time.monotonic(), tasks / rate / times[-1]
-    for number, due in enumerate(times):
-        time.sleep(max(0, begun + due * stretch - time.monotonic()))
+    return [begun + due * stretch for due in times]
+
+
+def arrivals(tasks: int, rate: float) -> Iterator[int]:
+    """Yield the number of each task when it is due. A late one moves no other."""
+    for number, due in enumerate(due_times(tasks, rate)):
+        time.sleep(max(0, due - time.monotonic()))
         yield number
 
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 BESIDE: Final = ", beside "
 """It stands between a case's name and the commit that `--beside` has compared it with."""
+SHARE: Final = "share of the limit"
 
 
 class Spread(NamedTuple):
@@ -61,8 +62,8 @@ def lines(result: Mapping[str, Any]) -> list[Line]:
 
 
 def _times_as_good(unit: str, ours: float, theirs: float) -> float:
-    """More of a rate is better, and less of any other unit. Two zeros are a draw."""
+    """More of a rate or of its limit is better, and less of any other unit. Two zeros are a draw."""
     if ours == theirs:
         return 1.0
-    dividend, divisor = (ours, theirs) if unit.endswith("/s") else (theirs, ours)
+    dividend, divisor = (ours, theirs) if unit.endswith("/s") or unit == SHARE else (theirs, ours)
     return dividend / max(divisor, 1e-9)

@@ -19,10 +19,15 @@ _TAIL: Final = 100
 """So many of a round's slowest requests are saved. They decide the p99 of up to 10,000 requests."""
 
 
+def percentile(values: Sequence[float], percent: int) -> float:
+    """Return a percentile by nearest rank."""
+    return sorted(values)[ceil(len(values) * percent / 100) - 1]
+
+
 def latencies(requests: Sequence[Mapping[str, Any]]) -> dict[str, float]:
-    """Return percentiles by nearest rank. Failed requests count too."""
-    times = sorted(request["ms"] for request in requests)
-    return {unit: times[ceil(len(times) * percent / 100) - 1] for unit, percent in ((P50, 50), (P99, 99))}
+    """Return the percentiles of the requests. Failed requests count too."""
+    times = [request["ms"] for request in requests]
+    return {P50: percentile(times, 50), P99: percentile(times, 99)}
 
 
 def tail(requests: Sequence[Mapping[str, Any]]) -> str:

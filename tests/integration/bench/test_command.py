@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from bench.benchmarks import ordinary_day
 from bench.benchmarks.shared_rows import CASES
+from bench.harness.figures import SHARE
 from bench.report import read, table
 from tests.support.checkout import ROOT
 
@@ -76,6 +78,24 @@ def test_a_release_can_stand_beside_the_reference(tmp_path: Path) -> None:
     ours, plain, old = (row.split(" | ")[1] for row in table(read(tmp_path)["shared_rows"]).splitlines()[2:])
     assert (ours, plain) == ("receiver", "SQLAlchemy")
     assert old.startswith("receiver at 2e6f1b3")
+
+
+@pytest.mark.timeout(600)  # each side may wait for the leases of a killed process
+def test_backlog_passes_its_audit_also_if_a_receiver_is_killed_or_joins():
+    lines = bench("backlog", "--cases=0.1 s, four; 1 s, four, one is killed; a receiver joins")
+    share, last_row, _, joined = lines
+    assert share["unit"] == SHARE
+    for side in ("subject", "reference"):
+        assert 0 < share[side] <= 1
+        assert min(last_row[side], joined[side]) > 0
+
+
+def test_ordinary_day_passes_its_audit_in_each_case(tmp_path: Path) -> None:
+    lines = bench("ordinary_day", f"--results={tmp_path}")
+    times = [line for line in lines if line["unit"] == "p99 ms to commit"]
+    assert [line["case"] for line in times] == list(ordinary_day.HANDLERS)
+    assert all(line["subject"] > 0 and line["reference"] > 0 for line in times)
+    assert "inbox's CPU ms" in table(read(tmp_path)["ordinary_day"])
 
 
 def test_sizing_has_a_line_for_each_growing_table():

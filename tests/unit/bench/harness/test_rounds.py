@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from bench.harness.against import Against
+from bench.harness.figures import SHARE
 from bench.harness.rounds import Run, Sample, Side
 
 
@@ -50,6 +51,12 @@ def test_less_of_a_cost_is_better_and_a_unit_of_the_subject_alone_has_no_ratio(
     Run("steady", rounds=1).compare("task", ours, Side("theirs", lambda: Sample({"commits": 1.5})))
     lines = map(json.loads, capsys.readouterr().out.splitlines())
     assert [(line["unit"], line.get("times_as_good")) for line in lines] == [("statements", None), ("commits", 0.5)]
+
+
+def test_more_of_the_limit_is_better(capsys: pytest.CaptureFixture[str]) -> None:
+    ours, theirs = Side("ours", lambda: Sample({SHARE: 0.4})), Side("theirs", lambda: Sample({SHARE: 0.8}))
+    Run("backlog", rounds=1).compare("four", ours, theirs)
+    assert json.loads(capsys.readouterr().out)["times_as_good"] == 0.5
 
 
 def test_nothing_against_nothing_is_a_draw(capsys: pytest.CaptureFixture[str]) -> None:

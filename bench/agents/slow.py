@@ -1,0 +1,10 @@
+"""An async handler that mostly waits."""
+
+from bench.harness.calls import RECORD, slow_call
+from orbit.protocol.events.event import Event
+from receiver import Transaction
+
+
+async def on_result(transaction: Transaction, event: Event) -> None:
+    """Sleep, and insert one row."""
+    await transaction.execute(RECORD, await slow_call(event.task_id))
