@@ -485,15 +485,18 @@ class OrbitClient(ScheduleMethods):
         """Count the unfinished deliveries that were released with a cause, by cause. Safe to repeat."""
         return await self._http.call("GET", f"{_subscription(subscription_id)}/failures", Failures)
 
-    async def retry_failed(self, subscription_id: str, *, cause: str | None = None) -> int:
+    async def retry_failed(self, subscription_id: str, *, cause: str | None = None, keep_cause: bool = False) -> int:
         """Make the waiting failures due now, all or those of one cause. Return their number. Safe to repeat.
 
         Each gets back the attempt that its last failure used, and loses its cause. This leaves out deliveries that a
         consumer has right now, and EXPIRED ones, which need `grant`.
+
+        With `keep_cause`, `list_failures` counts each until it is acknowledged, and a second call counts it again. A
+        node before 0.13.0 refuses that with INVALID_ARGUMENT.
         """
         path, retried, after = f"{_subscription(subscription_id)}/failures/retry", 0, 0
         while True:
-            body = RetryFailures(cause=UNSET if cause is None else cause, after=after)
+            body = RetryFailures(cause=UNSET if cause is None else cause, after=after, keep_cause=keep_cause or UNSET)
             page = await self._http.call("POST", path, FailuresRetried, body=body)
             retried += page.retried
             if page.next is UNSET:

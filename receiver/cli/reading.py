@@ -65,9 +65,9 @@ def status() -> None:
     `left_out` says what was not checked, and which permission that needs. It does not affect the exit code.
 
     Results: `behind_s` is the age of the oldest unacknowledged delivery. `stored_last_24_h` counts the events of all
-    instances. `failing` counts the results that could not be stored; the quarantine only keeps the first 1,000.
-    `results_failed` is their share of `tasks_failed`. It is a problem if results wait for 45 s, and no receiver takes
-    them, or none is stored.
+    instances. `failing` counts the results that have failed, until they are stored or discarded. The quarantine only
+    keeps the first 1,000. `results_failed` is their share of `tasks_failed`. It is a problem if results wait for 45 s,
+    and no receiver takes them, or none is stored.
 
     Lost results: the command looks for Orbit's acknowledged events in the inbox. Orbit has deleted those up to
     `not_compared_until`, and only remembers the newest of them, so earlier losses cannot be detected.

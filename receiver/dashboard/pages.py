@@ -20,6 +20,7 @@ from receiver.celery.records.beat.entries import MAX_ENTRIES
 from receiver.core.explanations import explain_error
 from receiver.core.observe.survey import run_survey
 from receiver.core.observe.unanswered import Unanswered
+from receiver.core.records.quarantine import MAX_DISCARDED_COUNTED
 from receiver.core.records.queries import TooLarge
 from receiver.dashboard.fields import format_cursors, link, parse_cursors, parse_filter, pick_conditions
 from receiver.tracking.lists import read_page
@@ -28,10 +29,11 @@ from receiver.tracking.state import Action
 from receiver.tracking.summary import decide_verdict, read_summary
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
     from datetime import tzinfo
 
     from orbit.protocol.http.search import PeriodFigures
+    from receiver.core.observe.backlog import Backlog
     from receiver.core.observe.survey import Survey
     from receiver.dashboard.request import Connections, PageRequest
     from receiver.tracking.summary import TasksOverview
@@ -49,6 +51,7 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
     The problems are also shown if the tasks cannot be read, because they usually say why.
     """
     surveyed, tasks = await asyncio.gather(_run_brief_survey(connections), _read_summary(connections))
+    names = {"name": connections.settings.consumer_name, "others": surveyed.fields.get("other_receivers", [])}
     if isinstance(tasks, Unanswered):
         if not surveyed.all_problems:
             return Content(
@@ -56,22 +59,29 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
                 {"title": "The tasks cannot be read", "text": tasks.reason},
                 HTTPStatus.SERVICE_UNAVAILABLE,
             )
+        verdict = decide_verdict(surveyed.all_problems, None)
         return Content(
-            "overview.html",
-            {"verdict": decide_verdict(surveyed.all_problems, None), "summary": None, "unread": tasks.reason},
+            "overview.html", {"verdict": verdict, "receiver": names, "summary": None, "unread": tasks.reason}
         )
     reader, summary = tasks
+    summary = summary.with_failed_results(surveyed.backlog)
     values = {
         "verdict": decide_verdict(surveyed.all_problems, summary, surveyed.warnings),
+        "receiver": names,
         "summary": summary,
         "queues": reader.queues,
         "now": reader.now,
         "flows_waiting": surveyed.fields.get("flows_waiting", 0),
+        "has_run_tasks": bool(
+            reader.queues.workers
+            or "newest_event_at" in surveyed.fields
+            or any(period.succeeded or period.failed for period in summary.figures.day)
+        ),
         "missing_permissions": reader.left_out,
     }
     # Without workers of its own, an application only knows its tasks by their results.
-    if not (summary.has_counts and reader.queues.names):
-        values["results"] = await _read_result_figures(reader, summary, surveyed)
+    if surveyed.backlog is not None and not (summary.has_counts and reader.queues.names):
+        values["results"] = await _read_result_figures(reader, surveyed.backlog, surveyed.fields)
     if summary.has_counts:
         # Each chart comes with the time at which it begins, for its links to the lists of that period's tasks.
         values["charts"] = [
@@ -81,9 +91,8 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
     return Content("overview.html", values)
 
 
-async def _read_result_figures(reader: TaskReader, summary: TasksOverview, surveyed: Survey) -> dict[str, Any]:
+async def _read_result_figures(reader: TaskReader, backlog: Backlog, fields: Mapping[str, Any]) -> dict[str, Any]:
     """Return the figures of the overview's section "Results". `stored` is empty if the inbox cannot be counted."""
-    assert summary.backlog is not None
     stored: list[int] = []
     with suppress(TooLarge, DatabaseError):  # the survey reports a failing database
         if (tables := await reader.inbox.tables()).searchable:
@@ -93,9 +102,11 @@ async def _read_result_figures(reader: TaskReader, summary: TasksOverview, surve
     return {
         "stored": stored,
         "most_stored": MAX_STORED_COUNTED,
-        "last_stored_at": surveyed.fields.get("newest_event_at"),
-        "waiting": summary.backlog.deliveries[DeliveryState.PENDING],
-        "is_waiting_capped": DeliveryState.PENDING in summary.backlog.capped,
+        "last_stored_at": fields.get("newest_event_at"),
+        "discarded": fields.get("discarded_last_24_h", 0),
+        "most_discarded": MAX_DISCARDED_COUNTED,
+        "waiting": backlog.deliveries[DeliveryState.PENDING],
+        "is_waiting_capped": DeliveryState.PENDING in backlog.capped,
     }
 
 

@@ -23,13 +23,14 @@ async def summarize(
     """Return the two groups of fields that `Feature.summarize` describes. Safe to cancel."""
     if isinstance(overview := failed_lookup or await _read_overview(settings, client), Unanswered):
         return {}, {"left_out": [f"The failed tasks and the verdict are left out: {overview.reason}"]}
-    summary, reader = overview
+    (summary, reader), surveyed = overview, await survey
+    summary = summary.with_failed_results(surveyed.backlog)
     failed = [group for group in summary.groups if group.state is DisplayState.FAILED]
     tasks = non_empty_fields(
         paused_queues=sorted(reader.queues.paused),
         tasks_failed=sum(group.count for group in failed),
         tasks_failed_capped=any(group.is_capped for group in failed),
-        verdict=state_verdict(await survey, summary),
+        verdict=state_verdict(surveyed, summary),
     )
     # These are no problems, because a deploy or an autoscaler can be about to start the worker.
     lacking = non_empty_fields(unserved_queues=list(summary.unserved), missing_keys=list(summary.missing_keys))

@@ -1,7 +1,7 @@
 """Summarise all tasks for the dashboard's overview page and `receiver status`.
 
-Orbit counts the tasks that it has, and the results that have failed. Tasks in the outbox, and those whose result is on
-its way or was given up, are read and counted here.
+Orbit counts the tasks that it has, and the survey counts the results that have failed. Tasks in the outbox, and those
+whose result is on its way or was given up, are read and counted here.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS, is_hashed
@@ -21,19 +22,18 @@ from orbit.sdk.dashboard import get_task_figures
 from receiver.app.queues import UNKNOWN_QUEUE
 from receiver.celery.beat.status import BeatStore
 from receiver.flows.problems import HELD
-from receiver.tracking.failed_results import read_failed_results
+from receiver.tracking.failed_results import CauseDetails, read_cause_details
 from receiver.tracking.lists import UNFINISHED_STATES, TaskFilter, read_page, read_unfinished_outside_orbit
 from receiver.tracking.queues import TaskKind
 from receiver.tracking.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS
-from receiver.tracking.state import Action, DisplayState, Location
+from receiver.tracking.state import Action, DisplayState, Location, shown_cause
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
     from datetime import datetime
 
     from orbit.page.problem import Problem
     from receiver.core.observe.backlog import Backlog
-    from receiver.tracking.failed_results import FailedResults
     from receiver.tracking.lists import TaskPage
     from receiver.tracking.queues import QueueDirectory
     from receiver.tracking.reader import TaskReader
@@ -107,7 +107,14 @@ class TasksOverview(NamedTuple):
     """The ids of the encryption keys that unfinished tasks need, and their workers lack."""
     has_counts: bool = True
     """False if the credential may not count tasks. Then `queues` is empty, and `figures` has at most the causes."""
-    backlog: Backlog | None = None
+    cause_details: Mapping[str, CauseDetails] = MappingProxyType({})
+
+    def with_failed_results(self, backlog: Backlog | None) -> TasksOverview:
+        """Add a group for each cause that the survey has counted, so that a report has only one count. No I/O."""
+        if backlog is None:
+            return self
+        results = [_group_of_cause(cause, backlog, self.cause_details) for cause in backlog.failed.by_cause]
+        return self._replace(groups=sorted([*self.groups, *results], key=_most_urgent_first))
 
     @property
     def failed_results(self) -> list[CauseGroup]:
@@ -132,7 +139,7 @@ class Verdict(NamedTuple):
 
 
 async def read_summary(reader: TaskReader) -> TasksOverview:
-    """Read the summary. Raises what `TaskReader` raises."""
+    """Read the summary, without the groups of `with_failed_results`. Raises what `TaskReader` raises."""
     figures, has_counts = await _read_figures(reader)
     failure_pages = [await read_page(reader, task_filter, MAX_FAILED_READ) for task_filter in _ATTENTION_FILTERS]
     # Permanent failures lie among any number of results that operators have discarded. With `within_s=0`, only the
@@ -141,9 +148,7 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
     unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ) if has_counts else []
     groups = [await _with_real_name(reader, group) for group in groups_from_causes(figures.causes)]
     groups += [group for page in failure_pages for group in groups_from_page(page)]
-    failed_results, backlog = await read_failed_results(reader)
-    groups += [_group_from_results(results, backlog) for results in failed_results]
-    groups.sort(key=lambda group: (not group.is_urgent, group.cause != HELD, -group.count, group.name, group.cause))
+    groups.sort(key=_most_urgent_first)
     queues = count_by_queue(reader.queues, figures, unfinished) if has_counts else []
     is_all_paused = reader.queues.is_all_paused
     unserved = [
@@ -166,8 +171,12 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
         paused=paused,
         missing_keys=find_missing_keys(reader.queues, figures),
         has_counts=has_counts,
-        backlog=backlog,
+        cause_details=await read_cause_details(reader),
     )
+
+
+def _most_urgent_first(group: CauseGroup) -> tuple[bool, bool, int, str, str]:
+    return not group.is_urgent, group.cause != HELD, -group.count, group.name, group.cause
 
 
 async def _read_figures(reader: TaskReader) -> tuple[TaskFigures, bool]:
@@ -268,20 +277,21 @@ def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
     return groups
 
 
-def _group_from_results(results: FailedResults, backlog: Backlog) -> CauseGroup:
+def _group_of_cause(cause: str | None, backlog: Backlog, details: Mapping[str, CauseDetails]) -> CauseGroup:
+    failed, (last_failed_at, examples) = backlog.failed, details.get(shown_cause(cause), CauseDetails())
     return CauseGroup(
         state=DisplayState.FAILED,
         name="",
-        cause=results.cause,
-        count=results.total,
-        newest_at=results.last_failed_at,
+        cause=shown_cause(cause),
+        count=failed.by_cause[cause],
+        newest_at=last_failed_at,
         actions=(Action.RETRY, Action.CANCEL),
         place=Location.RESULT,
         is_urgent=True,
-        is_capped=backlog.uncounted is not None,
-        examples=tuple(sorted({task.name for task in results.examples if task.name})),
-        being_retried=results.being_retried,
-        is_only_result=not any(task.facts.is_body for task in results.examples),
+        is_capped=failed.uncounted is not None,
+        examples=tuple(sorted({task.name for task in examples if task.name})),
+        being_retried=min(failed.due[cause], failed.by_cause[cause]) if backlog.is_sending else 0,
+        is_only_result=not any(task.facts.is_body for task in examples),
     )
 
 
@@ -368,10 +378,16 @@ def decide_verdict(
         parts.append(
             "there is 1 problem" if len(other_problems) == 1 else f"there are {len(other_problems):,} problems"
         )
+    retried = [group for group in urgent if group.being_retried == group.count]
+    urgent = [group for group in urgent if group not in retried]
     if results := [group for group in urgent if group.is_only_result]:
         parts.append(f"{_count(results, 'result', 'results')} cannot be stored")
     if tasks := [group for group in urgent if not group.is_only_result]:
         parts.append(f"{_count(tasks, 'task needs', 'tasks need')} a person")
+    if results := [group for group in retried if group.is_only_result]:
+        parts.append(f"{_count(results, 'failed result is', 'failed results are')} being retried")
+    if tasks := [group for group in retried if not group.is_only_result]:
+        parts.append(f"{_count(tasks, 'failed task is', 'failed tasks are')} being retried")
     if summary and summary.unserved:
         names = ["some waiting tasks" if name == UNKNOWN_QUEUE else f"the queue {name}" for name in summary.unserved]
         parts.append(f"no worker serves {' or '.join(names)}")

@@ -15,7 +15,7 @@ class FailureGroup(Struct, frozen=True, kw_only=True):
     """The unfinished deliveries with one cause. `waiting` counts all that are not EXPIRED, also during a retry.
 
     `event_id` and `delivery_id` name one of them, which is chosen at random for each answer. It is a waiting one if
-    there is any.
+    there is any. `due` counts the waiting ones that a consumer has, or can get now. Older nodes leave it out.
     """
 
     cause: str
@@ -23,6 +23,7 @@ class FailureGroup(Struct, frozen=True, kw_only=True):
     expired: int
     event_id: Id
     delivery_id: Id
+    due: int | UnsetType = UNSET
 
 
 class Failures(Struct, frozen=True, kw_only=True):
@@ -40,10 +41,14 @@ class Failures(Struct, frozen=True, kw_only=True):
 
 
 class RetryFailures(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/subscriptions/{subscription_id}/failures/retry. `after` is the `next` of the previous answer."""
+    """POST /v1/subscriptions/{subscription_id}/failures/retry. `after` is the `next` of the previous answer.
+
+    With `keep_cause`, the deliveries count as failures until they are acknowledged. Older nodes refuse it.
+    """
 
     cause: Annotated[str, Meta(min_length=1, max_length=CAUSE_MAX)] | UnsetType = UNSET
     after: Number = 0
+    keep_cause: bool | UnsetType = UNSET
 
 
 class FailuresRetried(Struct, frozen=True, kw_only=True):

@@ -299,21 +299,29 @@ GRANT: Final = compile_statement(
     .values({_D.state: bindparam("new_state"), _D.attempt_budget: bindparam("budget"), _D.updated_at: NOW})
 )
 
-RETRY: Final = Statement(
-    f"""
-    UPDATE {deliveries} FORCE INDEX (PRIMARY)
-    SET state = 'PENDING', attempts = attempts - (spent = {Spent.DELAYED}), cause = NULL,
-        lease_until = LEAST(lease_until, UTC_TIMESTAMP(6)), updated_at = UTC_TIMESTAMP(6){refresh_derived(deliveries)}
-    WHERE delivery_no IN (%s) AND state IN ('LEASED', 'PENDING') AND spent >= {Spent.DELAYED}
-        AND cause = COALESCE(%s, cause)
-    """,
-    ("delivery_nos", "cause"),
-)
+
+def _retry(mark: str) -> Statement:
+    """`mark` ensures that the attempt is returned only once."""
+    return Statement(
+        f"""
+        UPDATE {deliveries} FORCE INDEX (PRIMARY)
+        SET state = 'PENDING', attempts = attempts - (spent = {Spent.DELAYED}), {mark},
+            lease_until = LEAST(lease_until, UTC_TIMESTAMP(6)),
+            updated_at = UTC_TIMESTAMP(6){refresh_derived(deliveries)}
+        WHERE delivery_no IN (%s) AND state IN ('LEASED', 'PENDING') AND spent >= {Spent.DELAYED}
+            AND cause = COALESCE(%s, cause)
+        """,
+        ("delivery_nos", "cause"),
+    )
+
+
+RETRY: Final = _retry("cause = NULL")
 """Make those due that wait after a release with a delay, with this cause or, for NULL, with any.
 
-Removing the cause ensures that the attempt is returned only once. `spent` stays, so that a consumer that repeats its
-release gets the same answer.
+`spent` stays, so that a consumer that repeats its release gets the same answer.
 """
+RETRY_WITH_CAUSE: Final = _retry(f"spent = {Spent.DELAYED_UNSTARTED}")
+"""The same, but the cause stays. A repeated release is then refused, which changes nothing either."""
 
 
 # Looking.

@@ -24,7 +24,7 @@ _EXPIRED: Final = f"phase = {Phase.EXPIRED}"
 
 BY_CAUSE: Final = Statement(
     f"""
-    SELECT /*+ MAX_EXECUTION_TIME(2000) */ cause, COUNT(*), SUM({_EXPIRED}),
+    SELECT /*+ MAX_EXECUTION_TIME(2000) */ cause, COUNT(*), SUM({_EXPIRED}), SUM(phase = {Phase.DELAYED}),
         RIGHT(MIN(CONCAT({_EXPIRED}, LPAD(FLOOR(RAND() * 1000000000), 9, '0'), event_id, delivery_id)), 64)
     FROM (
         SELECT cause, phase, event_id, delivery_id {_OF} AND phase > {Phase.UNTRIED}
@@ -34,7 +34,7 @@ BY_CAUSE: Final = Statement(
     """,
     ("subscription_id", "rows", "groups"),
 )
-"""For each cause: the number of deliveries, how many of them are expired, and the two ids of a random one.
+"""For each cause: the number of deliveries, how many are expired and delayed, and the ids of a random one.
 
 It is a random one so that a consumer that tests a cause with it does not always get the same event, which may fail for
 a reason of its own. The deliveries without a cause come first, because they count towards the limit of `rows`.
@@ -56,12 +56,17 @@ async def read_failures(tx: Transaction, subscription_id: str) -> Failures:
     rows = await tx.fetch(BY_CAUSE, {"subscription_id": subscription_id, "rows": COUNTED_MAX, "groups": CAUSES_MAX + 2})
     groups = [
         FailureGroup(
-            cause=cause, waiting=count - int(expired), expired=int(expired), event_id=ids[:32], delivery_id=ids[32:]
+            cause=cause,
+            waiting=count - int(expired),
+            expired=int(expired),
+            event_id=ids[:32],
+            delivery_id=ids[32:],
+            due=count - int(expired) - int(delayed),
         )
-        for cause, count, expired, ids in rows
+        for cause, count, expired, delayed, ids in rows
         if cause is not None
     ]
-    capped = len(groups) > CAUSES_MAX or sum(count for _, count, _, _ in rows) == COUNTED_MAX
+    capped = len(groups) > CAUSES_MAX or sum(count for _, count, *_ in rows) == COUNTED_MAX
     ((now,),) = await tx.fetch(CLOCK)
-    unattended = await read_unattended(tx, subscription_id, sum(int(expired) for _, _, expired, _ in rows))
+    unattended = await read_unattended(tx, subscription_id, sum(int(expired) for _, _, expired, *_ in rows))
     return Failures(causes=groups[:CAUSES_MAX], capped=capped, now=format_time(now), unattended=unattended)

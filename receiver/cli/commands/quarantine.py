@@ -41,13 +41,12 @@ from receiver.core.command.inspection import (
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
 from receiver.core.fatal_errors import explain_error
 from receiver.core.inbox.outcome import Outcome
-from receiver.core.observe.backlog import delivery_cause
 from receiver.core.quarantine.failure import NOT_KEPT, Failure
-from receiver.core.quarantine.refusal import differing_members
+from receiver.core.quarantine.refusal import DISCARDED, differing_members
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.access import if_migrated
 from receiver.core.records.body import BodyState, classify_body
-from receiver.core.records.quarantine import QuarantineState
+from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
 from receiver.core.repair import redelivery, reports, results
 from receiver.core.repair.discards import discard_events
 from receiver.core.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
@@ -132,8 +131,12 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
         tried = await list_tried_deliveries(client, settings.subscription_id)
         if left_ids := open_ids - {delivery.delivery_id for delivery in tried}:
             left_ids &= await quarantine.open_delivery_ids()
+        last_causes = await _read_last_causes(quarantine)
         chosen = [
-            delivery for delivery in tried if delivery.event_id not in discarded and cause in (None, delivery.cause)
+            delivery
+            for delivery in tried
+            if delivery.event_id not in discarded
+            and cause in (None, delivery.cause, last_causes.get(delivery.event_id))
         ]
         waiting, granted = await redelivery.redeliver(client, settings.subscription_id, chosen, attempts)
     if left_ids := left_ids.difference(await find_orbit_discards(sorted(left_ids))):
@@ -235,15 +238,22 @@ async def _discard_failed_deliveries(
     client: OrbitClient, subscription_id: str, quarantine: Quarantine, delivery_ids: Collection[str], cause: str | None
 ) -> list[str]:
     """Mark Orbit's failed deliveries as discarded in the quarantine, by id or by cause. Return their ids."""
-    discarded = await quarantine.discarded_event_ids()
+    causes = await _read_last_causes(quarantine) | dict.fromkeys(await quarantine.discarded_event_ids(), DISCARDED)
     chosen = {
         delivery.delivery_id: delivery
         for delivery in await list_tried_deliveries(client, subscription_id)
-        if delivery.delivery_id in delivery_ids or (cause is not None and delivery_cause(delivery, discarded) == cause)
+        if delivery.delivery_id in delivery_ids
+        or (cause is not None and causes.get(delivery.event_id, delivery.cause) == cause)
     }
     await results.add_missing_rows(client, subscription_id, quarantine, chosen.values())
     await discard_events(quarantine, *chosen)
     return list(chosen)
+
+
+async def _read_last_causes(quarantine: Quarantine) -> dict[str, str]:
+    """Map the events of the open entries to the causes under which `status` counts them."""
+    entries = await if_migrated(quarantine.list_open(2 * MAX_EVENTS)) or []
+    return {entry.event_id: entry.cause for entry in reversed(entries) if entry.event_id}
 
 
 async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> str | None:

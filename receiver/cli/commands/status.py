@@ -35,6 +35,7 @@ from receiver.core.observe.survey import CHECKS_KEY, Survey, result_or_unanswere
 from receiver.core.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
 from receiver.core.observe.unanswered import Unanswered
 from receiver.core.records.outbox.rows import MAX_ROWS
+from receiver.core.records.quarantine import MAX_DISCARDED_COUNTED
 from receiver.core.records.queries import MAX_COUNTED
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.subscribe import with_subscription
@@ -59,6 +60,7 @@ _MOST_COUNTED: Final = {
     "outbox_waiting": MAX_ROWS,
     "outbox_refused": MAX_ROWS,
     "flows_waiting": MAX_ROWS,
+    "discarded_last_24_h": MAX_DISCARDED_COUNTED,
 }
 MAX_BEAT_ENTRIES: Final = 20
 
@@ -85,6 +87,8 @@ def _print_as_text(report: dict[str, Any]) -> None:
     notes = [*fields.pop("notes", []), *_describe_beat_entries(fields.pop("beat_entries", []))]
     notes += [f"warning: {warning}" for warning in fields.pop("warnings", [])]
     notes += fields.pop("left_out", [])
+    if others := fields.pop("other_receivers", []):
+        notes.append(f"other receivers of this database were not checked: {', '.join(others)}")
     # The sentences below say what these long fields contain. Only --json prints the fields themselves.
     for name in ("flows", "flows_stalled", "tasks_not_started_command", "outbox_changed_keys"):
         fields.pop(name, None)
@@ -173,7 +177,9 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
     for _, last_fields in summaries:
         report |= last_fields
     report |= {f"{name}_capped": True for name, most in _MOST_COUNTED.items() if report.get(name, 0) >= most}
-    _move_to_end(report, ("results_failed_capped",))
+    _move_to_end(
+        report, ("results_failed_capped", "discarded_last_24_h", "discarded_last_24_h_capped", "other_receivers")
+    )
     # None means that the quarantine is missing or unusable. If the database has not answered at all, the field is
     # absent.
     if report.get("quarantined", 0) is None:

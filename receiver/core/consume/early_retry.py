@@ -34,7 +34,7 @@ from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import watched
-from orbit.sdk import OrbitError
+from orbit.sdk import ErrorCode, HTTPError, OrbitError
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.core.consume.reporting import ExceptionFields, report_stored
 from receiver.core.inbox.attempts import RETRYING
@@ -47,6 +47,8 @@ from receiver.core.records.access import if_migrated
 from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.repair import reports
 from receiver.core.repair.discards import discard_events
+from receiver.core.repair.redelivery import make_due
+from receiver.core.repair.results import finish_discards
 from receiver.core.restore.deliveries import discarded_in_orbit, fetch_events
 from receiver.core.setup.binding import none_if_unsupported
 
@@ -99,6 +101,7 @@ class EarlyRetry:
         self._tally = tally
         self._admission = admission
         self._exception_fields = ExceptionFields()
+        self._may_discard = True
         self._requests_for_others: set[str] = set()
         """The requests whose function this process lacks, so that it reads their events only once."""
 
@@ -187,7 +190,7 @@ class EarlyRetry:
 
     @watched("early retries")
     async def _keep_probing_causes(self) -> Never:
-        """Periodically try one failed event of each cause, and copy Orbit's discards into the quarantine."""
+        """Periodically try one failed event of each cause, and bring Orbit's discards and ours into line."""
         has_failures = True
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
@@ -212,6 +215,8 @@ class EarlyRetry:
         # Orbit returns one group for each cause, with the id of one of its events.
         failures = await none_if_unsupported(self._client.list_failures(self._subscription_id))
         all_groups = failures.causes if failures else []
+        if any(group.cause == DISCARDED for group in all_groups):
+            await self._finish_discards()
         groups = [group for group in all_groups if group.waiting and group.cause not in {DISCARDED, RETRYING}]
         if not groups or self._queue.health.outage:
             return bool(groups)
@@ -225,6 +230,15 @@ class EarlyRetry:
             if isinstance(decision, Acknowledge):
                 await self._make_due(cause_by_event[event_id])
         return True
+
+    async def _finish_discards(self) -> None:
+        try:
+            if self._may_discard:
+                await finish_discards(self._client, self._subscription_id, self._quarantine)
+        except HTTPError as error:
+            if error.code != ErrorCode.PERMISSION_DENIED:
+                raise
+            self._may_discard = False  # `status` tells an operator how to finish them
 
     async def _try_to_store(
         self, events: list[Event], largest_batch: int = TAKE_OVER_BATCH_SIZE
@@ -251,7 +265,7 @@ class EarlyRetry:
         return not (await self._client.get_subscription(self._subscription_id)).enabled
 
     async def _make_due(self, cause: str | None) -> None:
-        if count := await self._client.retry_failed(self._subscription_id, cause=cause):
+        if count := await make_due(self._client, self._subscription_id, cause):
             _log.info("failed events are due", count=count, cause=cause)
 
     async def _process_requests(self, draining: asyncio.Event) -> None:

@@ -16,6 +16,7 @@ from receiver.core.consume.early_retry import EarlyRetry
 from receiver.core.consume.leases import log_leased_results
 from receiver.core.consume.path import EventPath
 from receiver.core.inbox.store import Store
+from receiver.core.observe.backlog import read_backlog
 from receiver.core.observe.hangs import HangWatch
 from receiver.core.observe.mistakes import keep_recording_mistakes
 from receiver.core.observe.monitor import Monitor
@@ -144,6 +145,7 @@ class Services:
         settings, path = self.settings, self._path
         return Monitor(
             loss=self._loss_watch,
+            read_backlog=partial(read_backlog, self.client, settings.subscription_id, path.quarantine),
             hangs=hangs,
             consumer=path.consumer,
             store=path.store,

@@ -317,7 +317,10 @@ class InboxQueue:
         before = self._sizer.deadlock_limit.events
         self._sizer.deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
         if (after := self._sizer.deadlock_limit.events) < before:
-            _log.warning("smaller batches after a deadlock", batch_size=after, todo=_DEADLOCK_ADVICE)
+            # Single events deadlock whatever the batch size is. The winner is still running, if it is one of ours.
+            had_batch = any(len(batch) > 1 for batch in (victim, *self._running.values()))
+            advice = {"todo": _DEADLOCK_ADVICE} if had_batch else {}
+            _log.warning("smaller batches after a deadlock", batch_size=after, **advice)
 
     def _expire_waiting_entries(self) -> None:
         self._give_up_waiting(self._waiting.take_expired(self._conditions()))

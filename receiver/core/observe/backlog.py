@@ -10,7 +10,6 @@ while a receiver is trying the event.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -22,22 +21,29 @@ from orbit.protocol.http.unattended import UNATTENDED_S, DeliveryTrace, is_unatt
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.core.inbox.attempts import RETRYING
-from receiver.core.quarantine.refusal import DISCARDED
-from receiver.core.restore.deliveries import PAGE_SIZE, list_deliveries_in_state
+from receiver.core.observe.failed import WAITING_STATES, FailedCounts
+from receiver.core.records.access import if_migrated
+from receiver.core.records.quarantine import MAX_EVENTS
+from receiver.core.restore.deliveries import (
+    PAGE_SIZE,
+    discarded_in_orbit,
+    find_deliveries,
+    find_deliveries_of_events,
+    list_deliveries_in_state,
+)
 from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Sequence
 
     from orbit.protocol.http.tasks import DeliveryPage
     from orbit.sdk import DeliveryRecord, OrbitClient
-    from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.quarantine.rows import Quarantine, QuarantineEntry
 
 REPORTED_ATTEMPTS: Final = 3
 """An event that was sent this many times and is still not acknowledged is reported. Fewer attempts can be bad luck."""
 
 QUARANTINE_TIMEOUT_S: Final = 1.0
-_WAITING_STATES: Final = (DeliveryState.PENDING, DeliveryState.LEASED)
 
 
 class Backlog(NamedTuple):
@@ -57,12 +63,7 @@ class Backlog(NamedTuple):
     """The ids of the events that were sent at least REPORTED_ATTEMPTS times, although no receiver has reported a
     failure.
     """
-    failing: Counter[str | None]
-    """The number of failed deliveries by cause. Those that expired without a cause are under None."""
-    given_up: Counter[str | None]
-    """The EXPIRED deliveries among `failing`."""
-    uncounted: str | None = None
-    """Why there can be more failed deliveries than `failing` has, or None if it is complete."""
+    failed: FailedCounts
     capped: tuple[DeliveryState, ...] = ()
     """The states that have more deliveries than were counted."""
     is_unattended: bool = False
@@ -78,31 +79,43 @@ class Backlog(NamedTuple):
         return not self.is_closed and self.deliveries[DeliveryState.EXPIRED] >= self.window
 
     @property
+    def is_sending(self) -> bool:
+        """False if it is known that no receiver gets what is due."""
+        return self.enabled and not (self.stopped or self.is_unattended)
+
+    @property
+    def causes_being_retried(self) -> set[str | None]:
+        """The causes whose results are all due, as after a deploy."""
+        failed = self.failed
+        return {cause for cause, count in failed.by_cause.items() if self.is_sending and failed.due[cause] >= count}
+
+    @property
     def waiting(self) -> int:
         """The number of deliveries that will still be sent, or are being stored."""
-        return sum(self.deliveries[state] for state in _WAITING_STATES)
+        return sum(self.deliveries[state] for state in WAITING_STATES)
 
 
 async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> Backlog:
     """Read the subscription's backlog from Orbit. Raises OrbitError. Safe to cancel.
 
-    Events that the quarantine has as discarded get the cause DISCARDED, if the database answers in time.
+    The quarantine corrects the count of failed results, if the database answers in time.
     """
     subscription = await client.get_subscription(subscription_id)
     if subscription.closed:
+        failed = FailedCounts()
+        await _add_quarantined(client, subscription_id, quarantine, failed, known=[])
         return Backlog(
             enabled=False,
             window=subscription.window,
-            deliveries=dict.fromkeys((*_WAITING_STATES, DeliveryState.EXPIRED), 0),
+            deliveries=dict.fromkeys((*WAITING_STATES, DeliveryState.EXPIRED), 0),
             behind_s=0.0,
             overdue_s=0.0,
             again=[],
-            failing=Counter(),
-            given_up=Counter(),
+            failed=failed,
             is_closed=True,
         )
     first_pages = {
-        state: await client.list_deliveries(subscription_id, state=state, limit=PAGE_SIZE) for state in _WAITING_STATES
+        state: await client.list_deliveries(subscription_id, state=state, limit=PAGE_SIZE) for state in WAITING_STATES
     }
     waiting = [delivery for page in first_pages.values() for delivery in page.deliveries]
     expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
@@ -118,26 +131,20 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
             discarded = await quarantine.discarded_among(
                 [delivery.event_id for delivery in (*waiting, *expired) if delivery.epoch]
             )
-
-    given_up = Counter(delivery_cause(delivery, discarded) for delivery in expired)
-    failed_groups = [group for group in failures.causes if group.cause != RETRYING] if failures else []
-    # `group.waiting` leaves out the EXPIRED deliveries, so none is counted twice.
-    failing = given_up + Counter({group.cause: group.waiting for group in failed_groups})
-    # Orbit only learns of a discard in the quarantine at the next attempt, and until then counts the delivery under its
-    # old cause. Move it to DISCARDED here.
-    for delivery in waiting:
+    failed = FailedCounts.in_orbit(failures.causes if failures else [], expired)
+    # Orbit only learns of a discard in the quarantine at the next attempt, and until then has the old cause.
+    for delivery in (*waiting, *expired):
         if delivery.event_id in discarded:
-            failing.subtract([delivery.cause] if delivery.cause and delivery.cause != RETRYING else [])
-            failing[DISCARDED] += 1
+            failed.note_discard(delivery)
+    if not failures:
+        failed.uncounted = "Orbit's node is too old to count failing results"
+    elif failures.capped:
+        failed.uncounted = "Orbit has stopped counting"
+    await _add_quarantined(client, subscription_id, quarantine, failed, known=None if failures else expired)
 
     enabled_at = parse_time(subscription.updated_at, "updated_at")
-    without_cause = [delivery for delivery in waiting if not delivery_cause(delivery, discarded)]
+    without_cause = [delivery for delivery in waiting if not (delivery.cause or delivery.event_id in discarded)]
     is_unattended_in_orbit = failures is not None and failures.unattended is True
-    uncounted = None
-    if not failures:
-        uncounted = "Orbit's node is too old to count failing results"
-    elif failures.capped:
-        uncounted = "Orbit has stopped counting"
     return Backlog(
         enabled=subscription.enabled,
         window=subscription.window,
@@ -148,9 +155,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         ),
         overdue_s=max((_overdue_s(delivery, now) for delivery in waiting), default=0.0),
         again=[delivery.event_id for delivery in without_cause if delivery.attempts >= REPORTED_ATTEMPTS],
-        failing=+failing,  # without the causes whose count has dropped to zero
-        given_up=given_up,
-        uncounted=uncounted,
+        failed=failed,
         capped=tuple(state for state, page in first_pages.items() if page.next is not UNSET),
         is_unattended=orbit_now is not None
         and is_unattended(map(_trace_of, (*waiting, *expired)), enabled_at, orbit_now)
@@ -159,6 +164,44 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         and (orbit_now - enabled_at).total_seconds() >= UNATTENDED_S
         and any(is_sent_in_vain(delivery, orbit_now) for delivery in without_cause),
     )
+
+
+async def _add_quarantined(
+    client: OrbitClient,
+    subscription_id: str,
+    quarantine: Quarantine,
+    failed: FailedCounts,
+    known: Sequence[DeliveryRecord] | None,
+) -> None:
+    """Correct the counts by the open entries. With `known`, Orbit has counted no other deliveries than these."""
+    try:
+        async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
+            entries = await if_migrated(quarantine.list_open(2 * MAX_EVENTS)) or []
+        if known is None:
+            deliveries = await _find_deliveries(client, subscription_id, entries)
+        else:
+            discarded = await discarded_in_orbit(client, subscription_id, [entry.delivery_id for entry in entries])
+            entries = [entry for entry in entries if entry.delivery_id not in discarded]
+            deliveries = list(known)
+        # These were refused by a replay, or have been stored since the entries were read.
+        acknowledged = {delivery.event_id for delivery in deliveries if delivery.state is DeliveryState.ACKED}
+        doubtful = {entry.delivery_id for entry in entries if entry.event_id in acknowledged}
+        async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
+            stored = doubtful - {entry.delivery_id for entry in await quarantine.find_unstored(list(doubtful))}
+    except (DatabaseError, TimeoutError):
+        failed.uncounted = failed.uncounted or "The quarantine did not answer in time"
+        return
+    failed.note_entries([entry for entry in entries if entry.delivery_id not in stored], deliveries)
+
+
+async def _find_deliveries(
+    client: OrbitClient, subscription_id: str, entries: Sequence[QuarantineEntry]
+) -> list[DeliveryRecord]:
+    """An entry can be filed under another id than its event's delivery has, as after an older release's replay."""
+    deliveries = await find_deliveries(client, subscription_id, [entry.delivery_id for entry in entries])
+    found = {delivery.delivery_id for delivery in deliveries}
+    others = {entry.event_id for entry in entries if entry.event_id and entry.delivery_id not in found}
+    return deliveries + await find_deliveries_of_events(client, subscription_id, others)
 
 
 def is_sent_in_vain(delivery: DeliveryRecord, now: datetime) -> bool:
@@ -188,11 +231,6 @@ def _trace_of(delivery: DeliveryRecord) -> DeliveryTrace:
         updated_at=parse_time(delivery.updated_at, "updated_at"),
         lease_until=parse_time(delivery.lease_until, "lease_until") if delivery.lease_until else None,
     )
-
-
-def delivery_cause(delivery: DeliveryRecord, discarded: Collection[str]) -> str | None:
-    """Return why a delivery is not acknowledged. `discarded` are events that the quarantine has as discarded."""
-    return DISCARDED if delivery.event_id in discarded else delivery.cause or None
 
 
 def _overdue_s(delivery: DeliveryRecord, now: datetime) -> float:

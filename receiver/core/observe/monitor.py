@@ -20,12 +20,13 @@ from orbit.runtime import metrics
 from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import CachedValue
+from orbit.sdk import OrbitError
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.hangs import HangWatch
 from receiver.core.observe.service import Service
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Awaitable, Callable, Iterator
 
     from prometheus_client.metrics_core import Metric
 
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from receiver.core.handler.mistakes import Mistakes
     from receiver.core.inbox.health import Health
     from receiver.core.inbox.store import Store
+    from receiver.core.observe.backlog import Backlog
     from receiver.core.observe.tally import Tally
     from receiver.core.quarantine.keeper import QuarantineWriter
     from receiver.core.quarantine.rows import Quarantine
@@ -51,6 +53,9 @@ MAX_IN_DOUBT_PER_QUERY: Final = 64
 
 COUNT_INTERVAL_S: Final = 10.0
 """Rows and tasks are counted at most this often."""
+
+COUNT_TIMEOUT_S: Final = 4.0
+"""Failed results must be counted within this time, which leaves room in Prometheus's 10 s for a scrape."""
 
 _DEFAULT_OUTAGE_REASON: Final = (
     "the database is tested until they can. It refuses them or confirms no COMMIT; the log has the reason"
@@ -79,6 +84,7 @@ class Monitor:
         mistakes: Mistakes,
         draining: asyncio.Event,
         loss: LossWatch,
+        read_backlog: Callable[[], Awaitable[Backlog]] | None = None,
         hangs: HangWatch | None = None,
     ) -> None:
         self.services: list[Service] = []
@@ -96,6 +102,8 @@ class Monitor:
         self._draining = draining
         self._database_problem = CachedValue(self._check_database, every_s=DATABASE_CHECK_INTERVAL_S)
         self._quarantine_count = CachedValue(self._count_quarantined, every_s=COUNT_INTERVAL_S)
+        self._read_backlog = read_backlog
+        self._failed_count = CachedValue(self._count_failed, every_s=COUNT_INTERVAL_S)
         self._extra_checks: dict[str, Callable[[], str | None]] = {}
         self.hangs = hangs or HangWatch(draining)
 
@@ -108,6 +116,7 @@ class Monitor:
         """Cancel the queries that are running."""
         await self._database_problem.close()
         await self._quarantine_count.close()
+        await self._failed_count.close()
         for service in self.services:
             await service.close()
 
@@ -159,7 +168,8 @@ class Monitor:
         # The database check settles the events in doubt that are stored, so that the metrics do not report them.
         if self.health.in_doubt:
             await self._database_problem.get()
-        return metrics.page(self._event_metrics(await self.quarantined()))
+        quarantined, failed = await asyncio.gather(self.quarantined(), self._failed_count.get())
+        return metrics.page(self._event_metrics(quarantined, failed))
 
     async def _database_answers(self) -> bool:
         """Whether further queries are worth a try, because there is no outage, and the first one has succeeded."""
@@ -191,7 +201,17 @@ class Monitor:
         except DatabaseError:
             return None
 
-    def _event_metrics(self, quarantined: int | None) -> Iterator[Metric]:
+    async def _count_failed(self) -> int | None:
+        """Count the failed results as `status` does, or return None if Orbit does not answer."""
+        if self._read_backlog is None or not self.consumer.connected:
+            return None
+        try:
+            async with asyncio.timeout(COUNT_TIMEOUT_S):
+                return (await self._read_backlog()).failed.total
+        except (OrbitError, TimeoutError):
+            return None
+
+    def _event_metrics(self, quarantined: int | None, failed: int | None) -> Iterator[Metric]:
         counts, tally, load = self.consumer.counts, self.tally, self.lanes.load
         yield metrics.counter(
             "receiver_events_total",
@@ -241,6 +261,13 @@ class Monitor:
                 "A lower bound on acknowledged events that are not stored. Those that Orbit has removed count until"
                 " `receiver dismiss`. Absent before the first check.",
                 lost,
+            )
+        if failed is not None:
+            yield metrics.gauge(
+                "receiver_failed_results",
+                "Results that have failed, and are neither stored nor discarded, of all instances. Absent while Orbit"
+                " does not answer.",
+                failed,
             )
         if quarantined is not None:
             yield metrics.gauge(

@@ -37,6 +37,7 @@ from receiver.core.restore.deliveries import discarded_in_orbit
 from receiver.core.restore.gap import read_gap
 from receiver.core.restore.loss import LossCheck, NodeTooOld
 from receiver.core.settings import ConsumeSettings
+from receiver.core.setup.names import read_other_receivers
 from receiver.core.setup.startup import check_quarantine
 
 if TYPE_CHECKING:
@@ -72,6 +73,7 @@ class Survey(NamedTuple):
     problems: list[Problem]
     unanswered: list[str]
     warnings: Sequence[Problem] = ()
+    backlog: Backlog | None = None
 
     @property
     def all_problems(self) -> list[Problem]:
@@ -176,7 +178,7 @@ async def run_survey(
         # receiver's check, so that its vaguer "not connected" does not take the place of that problem.
         checks["orbit"] = None
     else:
-        fields |= _backlog_fields(backlog, fields.get("quarantined") or 0)
+        fields |= _backlog_fields(backlog)
     symptoms = fields.pop(SYMPTOMS_KEY, {})
     doubt_s = fields.pop(UNCONFIRMED_AGE_KEY, 0.0)
     examination = Examination(
@@ -212,7 +214,8 @@ async def run_survey(
         of_features=examination.problems,
         **symptoms,
     )
-    return Survey(examination.fields, problems, examination.unanswered, examination.warnings)
+    known_backlog = None if isinstance(backlog, Unanswered) else backlog
+    return Survey(examination.fields, problems, examination.unanswered, examination.warnings, known_backlog)
 
 
 async def _read_backlog(
@@ -232,7 +235,7 @@ def non_empty_fields(**fields: object) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
+def _backlog_fields(backlog: Backlog) -> dict[str, Any]:
     """Return the backlog's fields."""
     fields: dict[str, Any] = {}
     for state, number in backlog.deliveries.items():
@@ -241,10 +244,9 @@ def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
         if state in backlog.capped:
             fields[f"{name}_capped"] = True
     fields["behind_s"] = round(backlog.behind_s, 1)
-    # Most events in the quarantine are also failing in Orbit, so a sum would count them twice.
-    fields["failing"] = max(backlog.failing.total(), quarantined)
-    fields["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
-    return fields | non_empty_fields(failing_uncounted=backlog.uncounted)
+    fields["failing"] = backlog.failed.total
+    fields["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failed.by_cause.most_common()}
+    return fields | non_empty_fields(failing_uncounted=backlog.failed.uncounted)
 
 
 async def result_or_unanswered(query: Coroutine[Any, Any, T]) -> T | Unanswered:
@@ -269,11 +271,14 @@ async def _read_database_fields(
             return Unanswered(f"there is no table {table}; {_NO_TABLE_ADVICE}")
         fields[f"{name}_rows_estimate"], fields[f"{name}_bytes"] = tables.sizes[table]
     fields[SYMPTOMS_KEY] = await read_symptoms(lanes, settings, QUERY_TIMEOUT_S)
+    fields |= non_empty_fields(other_receivers=await read_other_receivers(lanes, settings.scope))
     # `check_quarantine` returns the reason why the quarantine cannot be used, or None if it can.
     # With a reason, the field stays None, which `Survey.all_problems` reports.
     fields["quarantined"] = None
     if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
-        open_ids = await Quarantine(lanes, **settings.scope).open_delivery_ids()
+        quarantine = Quarantine(lanes, **settings.scope)
+        fields |= non_empty_fields(discarded_last_24_h=await quarantine.count_discarded(since=tables.now - DAY))
+        open_ids = await quarantine.open_delivery_ids()
         if settings.subscription_id:
             with suppress(OrbitError):  # the query for the backlog reports this error
                 open_ids -= await discarded_in_orbit(client, settings.subscription_id, open_ids)

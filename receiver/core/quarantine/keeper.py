@@ -31,7 +31,7 @@ MAX_QUEUED_CHARACTERS: Final = 16 * 1024 * 1024
 SHUTDOWN_WAIT_S: Final = 0.5
 
 PAUSE_S: Final = 10.0
-"""How long writes pause when the table is full, and how long a warning is not repeated.
+"""How long new entries pause when the table is full, and how long a warning is not repeated.
 
 Thousands of events can fail together.
 """
@@ -49,6 +49,8 @@ class QuarantineWriter:
         self._queue: asyncio.Queue[RefusedEvent] = asyncio.Queue(MAX_QUEUED_EVENTS)
         self._queued_characters = 0
         self._full_until = 0.0
+        self._open_ids: set[str] = set()
+        """The entries of the full table. They are still updated, or they would keep an earlier cause."""
         self._next_warning_at: dict[str, float] = {}
         self.failed = 0
 
@@ -90,19 +92,24 @@ class QuarantineWriter:
                 refused = await self._queue.get()
             self._queued_characters -= refused.characters
             try:
-                if time.monotonic() < self._full_until:
-                    self._count_failure(refused, str(QuarantineFull()))
-                else:
-                    await self._quarantine.keep(refused)
-            except QuarantineFull as error:
-                self._full_until = time.monotonic() + PAUSE_S
-                self._count_failure(refused, str(error))
+                await self._write(refused)
             except DatabaseError as error:
                 self._count_failure(refused, str(error))
             except Exception as error:  # noqa: BLE001 - a defect here must not end the writer, and no caller waits for it
                 self._count_failure(refused, f"unexpected {type(error).__name__}")
             finally:
                 self._queue.task_done()
+
+    async def _write(self, refused: RefusedEvent) -> None:
+        if time.monotonic() >= self._full_until or refused.delivery_id in self._open_ids:
+            try:
+                await self._quarantine.keep(refused)
+            except QuarantineFull:
+                self._full_until = time.monotonic() + PAUSE_S
+                self._open_ids = await self._quarantine.open_delivery_ids()
+            else:
+                return
+        self._count_failure(refused, str(QuarantineFull()))
 
     def _count_failure(self, refused: RefusedEvent, reason: str) -> None:
         self.failed += 1

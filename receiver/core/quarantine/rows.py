@@ -209,6 +209,11 @@ class Quarantine:
     async def discarded_event_ids(self) -> set[str]:
         return {event_id for (event_id,) in await self._rows.fetch_if_migrated(quarantine.DISCARDED)}
 
+    async def count_discarded(self, since: datetime) -> int:
+        """Count the entries that were discarded since a time and are not stored, up to MAX_DISCARDED_COUNTED."""
+        ((count,),) = await self._fetch(quarantine.COUNT_DISCARDED, since=since)
+        return int(count)
+
     async def discarded_among(self, event_ids: Collection[str], budget_s: float = CALL_S) -> set[str]:
         """Return those of the events that are discarded and not stored."""
         reader = RowReader(self.lane, self.scope, budget_s)

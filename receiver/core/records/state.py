@@ -74,6 +74,7 @@ RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM {_OF_RECEIVERS} LIM
 """The queues of all receivers that have ever started on this database. The table has a few rows for each."""
 QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM {_OF_RECEIVERS} LIMIT 1000")
 """A queue appears once for each name under which a receiver of it has started."""
+ALL_RECEIVERS: Final = sql(f"SELECT consumer_name, queue_id FROM {_OF_RECEIVERS} ORDER BY 1, 2 LIMIT 1000")
 FORGET_OTHER_QUEUES: Final = sql(f"DELETE FROM {_OF_RECEIVERS} AND queue_id <> $queue_id")
 OF_OWNERS: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"

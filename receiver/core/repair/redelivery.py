@@ -28,8 +28,18 @@ async def redeliver(
         delivery.cause for delivery in deliveries if delivery.cause and delivery.state is not DeliveryState.EXPIRED
     }
     # The waiting ones come first, because a receiver's credential is enough for them. Granting attempts can need more.
-    waiting = sum([await client.retry_failed(subscription_id, cause=cause) for cause in causes])
+    waiting = sum([await make_due(client, subscription_id, cause) for cause in causes])
     return waiting, await grant_attempts(client, expired, attempts)
+
+
+async def make_due(client: OrbitClient, subscription_id: str, cause: str | None) -> int:
+    """End the backoff of the deliveries with this cause, or with any. They still count as failed."""
+    try:
+        return await client.retry_failed(subscription_id, cause=cause, keep_cause=True)
+    except HTTPError as error:
+        if error.code != ErrorCode.INVALID_ARGUMENT:  # an older node cannot keep the cause
+            raise
+    return await client.retry_failed(subscription_id, cause=cause)
 
 
 async def grant_attempts(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:

@@ -23,12 +23,12 @@ from orbit.sdk import DeliveryState
 from receiver.core.inbox.attempts import RETRYING
 from receiver.core.inbox.cause import read_cause
 from receiver.core.inbox.outcome import Outcome
-from receiver.core.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
+from receiver.core.quarantine.refusal import DISCARDED, QUARANTINED_OUTCOMES, RefusedEvent
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair.discards import discard_events
 from receiver.core.repair.redelivery import change_each
 from receiver.core.repair.reports import ONLY_DISCARDED_HERE, report_discarded
-from receiver.core.restore.deliveries import fetch_events, find_deliveries
+from receiver.core.restore.deliveries import fetch_events, find_deliveries, list_tried_deliveries
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -88,8 +88,7 @@ async def discard_results(
 
     Orbit refuses to discard a delivery that a receiver is trying at this moment, and this function does not wait for
     that. The discard in the quarantine still keeps the result from being stored later. Orbit then lists the delivery
-    with the cause `discarded`, until this function is called for it again. For a Celery task with `exactly_once`, a
-    worker does that by itself.
+    with the cause `discarded`, until `finish_discards` or this function is called for it.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     tried = [delivery for delivery in deliveries if _has_failed(delivery) or _is_counting_down(delivery)]
@@ -105,6 +104,13 @@ async def discard_results(
     # An invalid event could not be copied into the quarantine, so it only counts as discarded if Orbit has done that.
     invalid = {delivery.delivery_id for delivery in tried} - states.keys()
     return _entry_ids_in(QuarantineState.DISCARDED, states) | invalid.difference(leased)
+
+
+async def finish_discards(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> None:
+    """Discard in Orbit what a receiver was trying when it was discarded. This needs the permission events:manage."""
+    tried = await list_tried_deliveries(client, subscription_id)
+    states = await quarantine.read_states([delivery.delivery_id for delivery in tried if delivery.cause == DISCARDED])
+    await discard_in_orbit(client, quarantine, sorted(_entry_ids_in(QuarantineState.DISCARDED, states)))
 
 
 async def add_missing_rows(

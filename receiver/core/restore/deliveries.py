@@ -85,18 +85,23 @@ async def find_retried(client: OrbitClient, subscription_id: str, event_ids: Col
     Another acknowledged event can be discarded there with good reason: a replay has refused it, and the operator's
     release or credential could not tell Orbit of the discard.
     """
-    ids, retried = list(event_ids), set()
-    list_acknowledged = partial(
-        client.list_deliveries, subscription_id, state=DeliveryState.ACKED, limit=MAX_IDS_PER_REQUEST
-    )
+    acknowledged = await find_deliveries_of_events(client, subscription_id, event_ids, DeliveryState.ACKED)
+    return {delivery.event_id for delivery in acknowledged if delivery.cause == DISCARDED}.intersection(event_ids)
+
+
+async def find_deliveries_of_events(
+    client: OrbitClient, subscription_id: str, event_ids: Collection[str], state: DeliveryState | None = None
+) -> list[DeliveryRecord]:
+    """Return the deliveries of these events, or none if the node is too old to search by events."""
+    ids, deliveries = list(event_ids), []
+    list_deliveries = partial(client.list_deliveries, subscription_id, state=state, limit=MAX_IDS_PER_REQUEST)
     try:
         for start in range(0, len(ids), MAX_IDS_PER_REQUEST):
-            page = await list_acknowledged(event_ids=ids[start : start + MAX_IDS_PER_REQUEST])
-            retried |= {delivery.event_id for delivery in page.deliveries if delivery.cause == DISCARDED}
+            deliveries += (await list_deliveries(event_ids=ids[start : start + MAX_IDS_PER_REQUEST])).deliveries
     except HTTPError as error:
-        if error.code != ErrorCode.INVALID_ARGUMENT:  # an older node refuses `event_ids`
+        if error.code != ErrorCode.INVALID_ARGUMENT:
             raise
-    return retried.intersection(ids)
+    return deliveries
 
 
 async def record_events(

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from receiver.core.records import quarantine, state
+from receiver.core.records.access import RowReader
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -63,6 +64,20 @@ async def read_names(
         if known.current == name or (subscription is not None and subscription_id == subscription.subscription_id):
             earlier.update(known.earlier)
     return ReceiverNames(name, tuple(sorted(earlier)))
+
+
+async def read_other_receivers(lane: Lane | LanePool, scope: Mapping[str, str]) -> list[str]:
+    """Name the other receivers that have started on this database, but no earlier names. Raises NotCommitted."""
+    own_queue_id = scope["queue_id"]
+    rows = await RowReader(lane, scope, state.CALL_TIMEOUT_S).fetch_if_migrated(state.ALL_RECEIVERS)
+    if not (others := [row for row in rows if tuple(row) != (scope["consumer_name"], own_queue_id)]):
+        return []
+    earlier = {name for names in (await read_recorded_names(lane, own_queue_id)).values() for name in names.others}
+    return [
+        name if queue_id == own_queue_id else f"{name} of the queue {queue_id}"
+        for name, queue_id in others
+        if queue_id != own_queue_id or name not in earlier
+    ]
 
 
 async def record_names(transaction: Transaction, queue_id: str, subscription_id: str, names: ReceiverNames) -> None:

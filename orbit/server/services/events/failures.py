@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from orbit.protocol.events.delays import parse_cause
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.server.records import failures as sql
-from orbit.server.records.deliveries import RETRY
+from orbit.server.records.deliveries import RETRY, RETRY_WITH_CAUSE
 from orbit.server.services.events.subscriptions import load
 from orbit.server.wake import subscription_key
 
@@ -47,7 +47,8 @@ async def retry(platform: Platform, caller: Caller, subscription_id: str, reques
         rows = await tx.fetch(sql.WAITING, {"subscription_id": subscription_id, "after": request.after, "page": PAGE})
         retried = 0
         if numbers := [number for number, its in rows if its is not None and cause in {None, its}]:
-            retried = (await tx.execute(RETRY, {"delivery_nos": numbers, "cause": cause})).rowcount
+            statement = RETRY_WITH_CAUSE if request.keep_cause else RETRY
+            retried = (await tx.execute(statement, {"delivery_nos": numbers, "cause": cause})).rowcount
             platform.wake.after(tx, [subscription_key(subscription_id)])
         return FailuresRetried(retried=retried, next=rows[-1][0] if len(rows) == PAGE else UNSET)
 

@@ -80,6 +80,86 @@ async def test_each_cause_has_its_true_count_and_its_list(shop, credential):
     assert (status["failing"], status["results_failed"], "results_failed_capped" in status) == (31, 31, False)
 
 
+async def figures(shop, visitor):
+    """Return the counts by exception class, on which the page and `status` must agree, and the status."""
+    on_page = {name: count for name, (count, _) in counts_by_class(await visitor.open("./")).items()}
+    status = await shop.status()
+    assert {cause.split()[1]: count for cause, count in status["failing_by_cause"].items()} == on_page
+    assert status["failing"] == status.get("results_failed", 0) == sum(on_page.values())
+    return on_page, status
+
+
+async def test_the_counts_stay_true_through_a_redelivery_and_a_cancel(shop):
+    task_ids = await shop.fail(*(f"{kind}-{number}" for kind in ("order", "other") for number in range(4)))
+    await shop.tables.sql("DELETE FROM receiver_quarantine WHERE task_id IN %s", list(task_ids)[1:-1])
+    async with dashboard(shop.variables) as visitor:
+        for _ in range(2):
+            assert (await shop.run("quarantine redeliver")).code == 0
+            counts, status = await figures(shop, visitor)
+            assert counts == {"KeyError": 4, "ValueError": 4}
+            assert ["8 failed results are being retried" in problem for problem in status["problems"]] == [True]
+            assert "8 failed results are being retried" in (await visitor.open("./")).text
+
+        _, href = counts_by_class(await visitor.open("./"))["KeyError"]
+        await visitor.press(f"change?{urlsplit(href).query}&do=cancel&all=on")
+        counts, status = await figures(shop, visitor)
+        assert (counts, status["discarded_last_24_h"]) == ({"ValueError": 4}, 4)
+        assert "Cancelled in the last day 4" in (await visitor.open("./")).text
+
+        async with shop.receiver("--http", "127.0.0.1:0") as receiver, httpx.AsyncClient(trust_env=False) as client:
+            (line,) = await receiver.logged(message("monitoring"))
+            await receiver.logged(outcome("handler_failed"))
+            assert "\nreceiver_failed_results 4.0\n" in (await client.get(f"http://{line['address']}/metrics")).text
+
+
+async def test_a_replay_does_not_count_failing_results_again(shop):
+    first, _ = await shop.fail("order-1", "order-2")
+    await shop.run("replay --all")
+    # An older release filed what a replay had refused under the event's id.
+    await shop.tables.sql("UPDATE receiver_quarantine SET delivery_id = event_id WHERE task_id = %s", first)
+    async with dashboard(shop.variables) as visitor:
+        counts, status = await figures(shop, visitor)
+    assert (counts, len(status["problems"])) == ({"KeyError": 2}, 1)
+
+
+async def test_the_advised_commands_select_by_the_cause_that_is_counted(shop):
+    moved, stays = await shop.fail("order-1", "order-2")
+    await shop.tables.sql("UPDATE broken SET other = 1")
+    await shop.run(f"quarantine retry {(await shop.deliveries())[moved]['delivery_id']}")
+    causes = {cause.split()[1]: cause for cause in (await shop.status())["failing_by_cause"]}
+    assert causes.keys() == {"KeyError", "ValueError"}
+    assert (await shop.run(f"quarantine discard --cause '{causes['KeyError']}'")).code == 0
+    states = {task_id: row["state"] for task_id, row in (await shop.deliveries()).items()}
+    assert states == {moved: "LEASED", stays: "DISCARDED"}
+    (problem,) = (await shop.status())["problems"]
+    await shop.follow(problem)
+    assert (await shop.deliveries())[moved]["state"] == "PENDING"
+
+
+async def test_the_verdict_names_its_receiver_if_the_database_has_another(shop):
+    await shop.fail("order-1")
+    await shop.change("state = 'DISCARDED'")
+    async with dashboard(shop.variables) as visitor:
+        assert "other receivers" not in (await visitor.open("./")).text
+        await shop.tables.sql(
+            "INSERT INTO receiver_state (consumer_name, queue_id, name, value, updated_at)"
+            " SELECT 'billing', queue_id, name, value, updated_at FROM receiver_state WHERE name = 'database_id'"
+        )
+        ((name,),) = map(dict.values, await shop.tables.sql("SELECT consumer_name FROM receiver_quarantine"))
+        text = (await visitor.open("./")).text
+    assert (f"(receiver {name})" in text, "billing" in text) == (True, True)
+    assert (await shop.status())["other_receivers"] == ["billing"]
+
+
+async def test_a_worker_is_only_advised_until_a_task_has_ended(shop):
+    async with dashboard(shop.variables) as visitor:
+        assert "receiver work" in (await visitor.open("./")).text
+        await shop.results("good-1")
+        async with shop.receiver():
+            await shop.until_finished()
+        assert "receiver work" not in (await visitor.open("./")).text
+
+
 async def test_a_count_that_orbit_has_capped_says_so(shop, monkeypatch):
     await shop.fail("order-1", "order-2", "order-3")
     await shop.tables.sql("DELETE FROM receiver_quarantine")
@@ -112,8 +192,8 @@ async def test_a_retry_is_followed_until_it_has_failed_or_is_counted(shop):
             await visitor.press(failed.link("Retry"))
             await receiver.logged(message("requested retry stored"))
             await receiver.logged(outcome("applied"))
-            (figures,) = (await shop.run(f"status --json --http {line['address']}")).objects
-        assert figures["events_since_start"]["applied"] == 1
+            (status,) = (await shop.run(f"status --json --http {line['address']}")).objects
+        assert status["events_since_start"]["applied"] == 1
         assert "after 4 failures" in (await visitor.until(href, "Committed")).text
     assert await shop.orders() == {task_id: 1}
 

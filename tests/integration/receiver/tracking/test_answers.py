@@ -169,7 +169,9 @@ async def test_results_are_found_by_any_id(shop: Shop, credential: str) -> None:
                     assert task is not None, (key, text)
                     assert (task.id, stage in task.status.detail) == (key, True), task.status
                     await read_history(reader, task)
-            assert sum(group.count for group in (await read_summary(reader)).groups) == failed
+            backlog = await read_backlog(client, settings.subscription_id, reader.quarantine)
+            summary = (await read_summary(reader)).with_failed_results(backlog)
+            assert sum(group.count for group in summary.groups) == failed
             assert ("tasks:read" in str(reader.left_out)) == (credential == "narrow")
 
     await check(["cannot be stored", "cannot be stored", "waits for a receiver"], failed=2)

@@ -120,7 +120,10 @@ async def test_a_deadlock_does_not_slow_results_without_a_call(store, drain):
     assert await drain(["ignored"] * 1000) == LARGEST_BATCH
 
 
-async def test_a_deadlock_that_shrinks_batches_is_logged(store, drain, caplog):
+@pytest.mark.parametrize("count", [1, 8])
+async def test_a_deadlock_that_shrinks_batches_is_logged_with_advice_for_a_batch(store, drain, caplog, count):
+    await drain(["quick"] * 40)
     store.deadlocks = 1
-    await drain(["quick"])
+    await drain(["quick"] * count)
+    assert ("RECEIVER_BATCH_SIZE=1" in caplog.text) == (count > 1)
     assert caplog.text.count("smaller batches after a deadlock") == 1

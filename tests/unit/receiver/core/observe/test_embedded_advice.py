@@ -9,6 +9,7 @@ from orbit.runtime import advice
 from orbit.sdk import DeliveryState, HTTPError, InvalidResponse, TransportError
 from receiver.core.fatal_errors import explain_error
 from receiver.core.observe.backlog import Backlog
+from receiver.core.observe.failed import FailedCounts
 from receiver.core.observe.problems import find_problems
 from receiver.core.observe.unanswered import Unanswered
 from receiver.core.quarantine.refusal import DISCARDED
@@ -29,8 +30,11 @@ def about_error(error):
 
 
 def about_failures(cause):
-    failed = Counter({cause: 1})
-    backlog = Backlog(True, 64, dict.fromkeys(DeliveryState, 1), 0, 0, [], failed, failed)
+    counts = Counter({cause: 1})
+    failed = (
+        FailedCounts(unfinished_discards=1) if cause == "discarded" else FailedCounts(by_cause=counts, expired=counts)
+    )
+    backlog = Backlog(True, 64, dict.fromkeys(DeliveryState, 1), 0, 0, [], failed)
     return find_problems({}, None, backlog, "subscription")[0].todo
 
 
