@@ -185,8 +185,8 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
     if isinstance(verdict, Applied):
         return Acknowledge(verdict)
     if _is_blocked(state, result):
-        # This release uses no attempt, so the delay grows with the number of leases instead.
-        delay_s = min(retry_delay(state.epoch), LONGEST_LOCK_DELAY_S)
+        # This release uses no attempt, so the delay grows with the number of leases instead, unless those had no try.
+        delay_s = min(retry_delay(state.epoch if state.low_priority else 1), LONGEST_LOCK_DELAY_S)
         return Release(Outcome.UNAVAILABLE, verdict, uses_attempt=False, delay_s=delay_s)
     if result.is_batch_failure:
         return TryAgain(delay_s=0, largest_batch=_smaller_batch(state, result))

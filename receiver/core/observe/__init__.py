@@ -6,6 +6,8 @@ hangs                 whether a service hangs, so that the process needs a resta
 survey                runs the checks of `receiver status`, `receiver doctor` and the dashboard
 unanswered            stands in for the result of a query that has failed
 problems              turns their findings into advice
+failed                the one count of failed results
+failure_problems      the advice for those
 causes                explains the error codes of tasks
 backlog, task_counts  count the deliveries and the tasks that wait in Orbit
 mistakes              stores the handler's mistakes until an operator dismisses them

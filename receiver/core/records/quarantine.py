@@ -211,7 +211,7 @@ OPEN_IDS: Final = sql(
 )
 """There are about `MAX_EVENTS` open rows at most."""
 DISCARDED: Final = sql(f"SELECT event_id {_FROM_SCOPE} AND discarded_at IS NOT NULL")
-MAX_DISCARDED_COUNTED: Final = 10_000
+MAX_DISCARDED_COUNTED: Final = 2 * MAX_EVENTS
 COUNT_DISCARDED: Final = sql(
     f"SELECT COUNT(*) FROM (SELECT /*+ INDEX(q by_state) */ 1 {_FROM_SCOPE} AND discarded_at >= $since"
     f" AND NOT {_IS_STORED} LIMIT {MAX_DISCARDED_COUNTED}) AS counted"

@@ -227,7 +227,7 @@ async def test_problems_come_first_and_foreign_text_stays_text(
     async with scene.served() as url, watched(chromium) as browser:
         await browser.open(f"{url}/machinery")
         assert (await browser.page.get_by_role("heading", level=2).all_inner_texts())[:3] == [
-            "A refused event waits for a person",
+            "2 refused events wait for a person",
             "Orbit has given up 2 results",
             f"1 result cannot be stored: {BAD}",
         ]

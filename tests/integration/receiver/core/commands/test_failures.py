@@ -187,6 +187,15 @@ async def test_a_retry_has_its_deliveries_acknowledged(shop: Shop) -> None:
     assert await shop.orders() == dict.fromkeys(failed, 1)
 
 
+@pytest.mark.long
+async def test_a_receiver_with_the_permission_finishes_a_discard(shop: Shop) -> None:
+    (delivery_id,) = (await shop.fail("order-1")).values()
+    await shop.run(f"quarantine discard {delivery_id}", shop.narrow)
+    async with shop.receiver():
+        await shop.until_finished()
+    assert ((await shop.status())["problems"], await shop.orders()) == ([], {})
+
+
 @pytest.mark.medium
 async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2", "order-3", "order-4", "order-5", "order-6", "other-1")
@@ -207,7 +216,8 @@ async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
     for command in ("quarantine list --json", "verify --json"):
         assert [one["delivery_id"] for one in (await shop.run(command)).objects] == [wanted]
     found = await shop.status()
-    assert (found["quarantined"], len(found["problems"]), found["failing_by_cause"]["discarded"]) == (1, 2, 2)
+    assert (found["quarantined"], len(found["problems"]), found["failing"]) == (1, 2, 1)
+    assert "Orbit still has 2 results" in found["problems"][1]
 
     await shop.tables.sql("DELETE FROM broken")
     refused = await shop.run(f"quarantine retry {both} {in_orbit} --json")

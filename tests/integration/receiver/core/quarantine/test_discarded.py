@@ -71,7 +71,8 @@ async def test_discarded_results_cost_nothing(receiver, variables, platform_dsn)
         counted.append(counts)
     print(counted)
     small, large = counted
-    assert all(0 < large[name] <= small[name] + 20 for name in small), str(counted)
+    # The second round also has one more open entry, which `status` reads in several queries.
+    assert all(0 < large[name] <= small[name] + 50 for name in small), str(counted)
 
 
 async def test_orbit_lists_only_the_deliveries_that_are_asked_for(variables, api, platform_dsn):

@@ -120,7 +120,7 @@ async def test_when_it_is_full_only_the_row_of_a_stored_event_is_used_again(
     assert (new.state, new.times_seen, new.event_id) == (QuarantineState.OPEN, 1, an_id(5))
 
 
-async def test_a_full_table_is_left_alone_and_named_in_one_warning(
+async def test_a_full_table_only_gets_updates_and_is_named_in_one_warning(
     receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rows, "MAX_EVENTS", 1)
@@ -131,8 +131,9 @@ async def test_a_full_table_is_left_alone_and_named_in_one_warning(
         async with keeper.running():
             for number in (*range(1, 100), 1):
                 keeper.keep(*facts(number))
-            await until(lambda: keeper.failed == 99)
-    assert ([line["event_id"] for line in lines], lane.tally.committed) == ([an_id(2)], 1)
+            await until(lambda: keeper.failed == 98 and lane.tally.committed == 2)
+    assert [line["event_id"] for line in lines] == [an_id(2)]
+    assert await receiver.sql("SELECT times_seen FROM receiver_quarantine") == [{"times_seen": 2}]
 
 
 async def test_only_the_events_own_key_is_shown_and_found(receiver: ReceiverDatabase) -> None:

@@ -35,7 +35,7 @@ USUAL = Conditions(now=0, jitter=0)
 
 def after(*results, conditions=USUAL, **given):
     """The decision after these results of one event, which by default has a lease in its third attempt."""
-    state = RetryState(**{"deadline": 30, "attempt": 3, "epoch": 3} | given)
+    state = RetryState(**{"deadline": 30, "attempt": 3, "epoch": 3, "low_priority": True} | given)
     for one in results:
         result = one if isinstance(one, TryResult) else TryResult(one)
         state.count_failure(result)
@@ -147,3 +147,12 @@ def test_ten_attempts_last_about_a_night():
 
 def test_failures_of_a_batch_count_against_none_of_its_events():
     assert after(TryResult(DEADLOCK, 8), TryResult(DEADLOCK, 4), REFUSED) == TryAgain(0.05, ANY)
+
+
+def test_leases_without_a_try_do_not_lengthen_the_first_wait_for_a_lock():
+    assert after(LOCKED, attempt=1, low_priority=False).delay_s == 1
+
+
+@pytest.mark.parametrize("low_priority", [False, True])
+def test_only_a_delay_tells_orbit_that_an_event_without_a_used_attempt_was_tried(low_priority):
+    assert bool(after(TIMEOUT, attempt=1, low_priority=low_priority).delay_s) == low_priority
