@@ -102,13 +102,16 @@ class Site:
         }
 
     @asynccontextmanager
-    async def served(self, access: Access) -> AsyncIterator[Address]:
-        """Answer those who have `access` inside this context. Yields the address with its port. Raises CannotListen."""
+    async def served(self, access: Access, *, limits_s: Mapping[str, float] | None = None) -> AsyncIterator[Address]:
+        """Answer those who have `access` inside this context. Yields the address with its port. Raises CannotListen.
+
+        `limits_s` has the time limits of the paths that need longer than the server's usual one.
+        """
 
         async def guarded(request: Request) -> Page:
             return access.refusal(request) or await self.answer(request)
 
-        async with answering(access.address, guarded, takes_forms=access.has_buttons) as bound:
+        async with answering(access.address, guarded, takes_forms=access.has_buttons, limits_s=limits_s) as bound:
             yield bound
 
     async def answer(self, request: Request) -> Page:

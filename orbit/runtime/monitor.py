@@ -85,7 +85,7 @@ class Request:
 
 
 Answer: TypeAlias = Callable[[Request], Awaitable[Page]]
-"""Answers all requests. If it needs longer than EXCHANGE_S, there is no answer."""
+"""Answers all requests. If it needs longer than EXCHANGE_S, or its path's own limit, there is no answer."""
 
 Pages: TypeAlias = Mapping[str, Callable[[], Awaitable[Page]]]
 """The pages by path. A page that needs longer than EXCHANGE_S is not answered."""
@@ -127,17 +127,19 @@ async def monitoring(address: Address, pages: Pages) -> AsyncIterator[Address]:
 
 
 @asynccontextmanager
-async def answering(address: Address, answer: Answer, *, takes_forms: bool = False) -> AsyncIterator[Address]:
+async def answering(
+    address: Address, answer: Answer, *, takes_forms: bool = False, limits_s: Mapping[str, float] | None = None
+) -> AsyncIterator[Address]:
     """Answer all requests with `answer`, but a POST only with `takes_forms`.
 
-    Otherwise like `monitoring`, but nothing is logged.
+    `limits_s` replaces EXCHANGE_S for some paths. Otherwise like `monitoring`, but nothing is logged.
     """
     listeners = await _listen(address)
     slots = _Slots()
     exchanges: set[asyncio.Task[None]] = set()
 
     def begin(connection: socket.socket) -> None:
-        serving = _serve(connection, answer, slots, takes_forms=takes_forms)
+        serving = _serve(connection, answer, slots, limits_s or {}, takes_forms=takes_forms)
         task = asyncio.create_task(serving, name="monitoring-exchange")
         exchanges.add(task)
         slots.idle(task)
@@ -225,7 +227,9 @@ async def _accept(listener: socket.socket, slots: _Slots, begin: Callable[[socke
         await asyncio.sleep(PAUSE_S)
 
 
-async def _serve(connection: socket.socket, answer: Answer, slots: _Slots, *, takes_forms: bool) -> None:
+async def _serve(
+    connection: socket.socket, answer: Answer, slots: _Slots, limits_s: Mapping[str, float], *, takes_forms: bool
+) -> None:
     """Answer one request, within the time limits."""
     try:
         with handing_over(connection):
@@ -234,7 +238,7 @@ async def _serve(connection: socket.socket, answer: Answer, slots: _Slots, *, ta
         connection.close()
         return
     try:
-        await _exchange(reader, writer, answer, slots, takes_forms=takes_forms)
+        await _exchange(reader, writer, answer, slots, limits_s, takes_forms=takes_forms)
     except (OSError, EOFError, TimeoutError):
         pass  # the client's problem
     finally:
@@ -243,7 +247,13 @@ async def _serve(connection: socket.socket, answer: Answer, slots: _Slots, *, ta
 
 
 async def _exchange(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer, slots: _Slots, *, takes_forms: bool
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    answer: Answer,
+    slots: _Slots,
+    limits_s: Mapping[str, float],
+    *,
+    takes_forms: bool,
 ) -> None:
     task = asyncio.current_task()
     assert task is not None
@@ -251,7 +261,8 @@ async def _exchange(
         head = await _read_head(reader)
     if takes_forms and not isinstance(head, HTTPStatus) and head[0] == "POST":
         head = await _read_form(reader, head[1])
-    async with asyncio.timeout(EXCHANGE_S):
+    limit_s = EXCHANGE_S if isinstance(head, HTTPStatus) else limits_s.get(head[1].path, EXCHANGE_S)
+    async with asyncio.timeout(limit_s):
         if isinstance(head, HTTPStatus):
             page, with_body = plain(head), True
         else:

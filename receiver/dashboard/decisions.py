@@ -1,6 +1,7 @@
 """The views behind the dashboard's buttons: change tasks, pause or resume a queue, and run a schedule now.
 
 Each view first shows a confirmation page, and only acts when that page's form is posted back with `confirmed`.
+It logs the operator's name before it acts, because a request that is cut short may not learn what it has changed.
 
 A bulk change takes a series of requests, each of about two seconds. The form's hidden fields carry the progress, so any
 web process can continue it, and nothing is left behind if the operator leaves. It only affects tasks that already had
@@ -249,17 +250,26 @@ async def _apply_and_record(
     """
     if "resent" not in request.fields:
         tasks = await _without_resent(reader, decision.action, tasks, request.fields)
+    action = decision.action.value
+    if allowed := [task for task in tasks if decision.action in task.status.actions]:
+        _log_request(request, action, ids=_join_ids(allowed))
     changed: list[Task] = []
     try:
         await apply_decision(reader, decision, tasks, changed)
     finally:
         if changed:
-            action = decision.action.value
             request.change_log.append(f"{action}: {', '.join(f'{task.name} {task.id}' for task in changed)}")
-            # One string, because the logger would replace a list with the name of its type.
-            ids = " ".join(task.id for task in changed)
-            _log.info("tasks changed by a person", action=action, by=request.user, ids=ids)
+            _log.info("tasks changed by a person", action=action, by=request.user, ids=_join_ids(changed))
     return Counter("stopping" if task.status.state is DisplayState.RUNNING else "changed" for task in changed)
+
+
+def _log_request(request: PageRequest, action: str, **target: str) -> None:
+    _log.info("change requested by a person", action=action, by=request.user, **target)
+
+
+def _join_ids(tasks: Sequence[Task]) -> str:
+    """Return one string, because the logger would replace a list with the name of its type."""
+    return " ".join(task.id for task in tasks)
 
 
 async def _without_resent(
@@ -303,9 +313,11 @@ async def change_queue(reader: TaskReader, request: PageRequest) -> Content | Pa
         old_workers = [worker for worker in reader.queues.workers if not worker.name]
         return Content("pause.html", {"name": name, "pauses": is_pause, "old_workers": len(old_workers)})
     change = reader.client.pause_queue if is_pause else reader.client.resume_queue
+    action = "pause" if is_pause else "resume"
+    _log_request(request, action, queue=name)
     await change(reader.settings.credentials.queue_id, queue_name=name)
-    request.change_log.append(f"{'pause' if is_pause else 'resume'} the queue {name}")
-    return see_other(link("", done="pause" if is_pause else "resume"))
+    request.change_log.append(f"{action} the queue {name}")
+    return see_other(link("", done=action))
 
 
 async def run_schedule(reader: TaskReader, request: PageRequest) -> Content | Page:
@@ -313,7 +325,9 @@ async def run_schedule(reader: TaskReader, request: PageRequest) -> Content | Pa
     name = parse_text(request.fields, "name")
     if not (request.is_post and "confirmed" in request.fields):
         return Content("run.html", {"schedule": await reader.client.get_schedule(name), "key": new_id()})
-    accepted = await reader.client.run_schedule(f"run-now-{parse_id(request.fields.get('key'), 'key')}", name)
+    key = parse_id(request.fields.get("key"), "key")
+    _log_request(request, "run", schedule=name)
+    accepted = await reader.client.run_schedule(f"run-now-{key}", name)
     if accepted.created:
         request.change_log.append(f"run the schedule {name}")
     return see_other(link("task", id=accepted.task.task_id, done="run"))

@@ -18,10 +18,17 @@ if TYPE_CHECKING:
     from orbit.page.site import Content
     from orbit.runtime.monitor import Request
 
-READ_TIMEOUT_S: Final = EXCHANGE_S - 0.5
-"""A little less than the server's limit for a request, which leaves time to render the page and send it."""
+SENDING_S: Final = 0.5
+"""A view ends so long before the server's limit for its request, which leaves time to render the page and send it."""
+CHANGE_LIMITS_S: Final = {f"/{path}": site.REQUEST_TIMEOUT_S + SENDING_S for path in site.CHANGING_PATHS}
+"""The server's limits for the buttons. A cut leaves a change half done, so they get as long as in a web process."""
 
 _NO_BUTTONS: Final = "For buttons, add --page-buttons, and a password in RECEIVER_PAGE_TOKEN."
+
+
+def view_timeout_s(request: PageRequest) -> float:
+    """Return how long a view may take. Those that only read give up early, so that they can report an outage."""
+    return CHANGE_LIMITS_S.get(f"/{request.path}", EXCHANGE_S) - SENDING_S
 
 
 def to_page_request(request: Request, access: Access, machinery: Mapping[str, str]) -> PageRequest:

@@ -63,6 +63,7 @@ _CHANGING_VIEWS: Final[dict[str, _View]] = {
     "queue": decisions.change_queue,
     "run": decisions.run_schedule,
 }
+CHANGING_PATHS: Final = frozenset(_CHANGING_VIEWS)
 PATHS: Final = frozenset({*STATIC_FILES, *_TOLERANT_VIEWS, *_READING_VIEWS, *_CHANGING_VIEWS})
 
 

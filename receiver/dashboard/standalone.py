@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.page.site import Site
 from receiver.dashboard import results, site
 from receiver.dashboard.connections import connect
-from receiver.dashboard.served import READ_TIMEOUT_S, to_page_request, to_response
+from receiver.dashboard.served import CHANGE_LIMITS_S, to_page_request, to_response, view_timeout_s
 from receiver.dashboard.snapshots import PageData
 
 if TYPE_CHECKING:
@@ -43,14 +43,15 @@ async def serve_pages(access: Access, variables: Mapping[str, str]) -> AsyncIter
     async def send_page(request: Request) -> Page:
         page_request = to_page_request(request, access, _LINKS)
         connect_as_user = partial(connect_in_turn, page_request.user)
+        within_s = view_timeout_s(page_request)
         if page_request.path in results.VIEWS:
-            page = await site.respond_connected(page_request, connect_as_user, _show_results, READ_TIMEOUT_S)
+            page = await site.respond_connected(page_request, connect_as_user, _show_results, within_s)
         else:
-            page = await site.respond(page_request, connect_as_user, READ_TIMEOUT_S)
+            page = await site.respond(page_request, connect_as_user, within_s)
         return to_response(page_request, page)
 
     views = {f"/{path}": send_page for path in (*site.PATHS, *results.VIEWS)}
-    async with Site("receiver.dashboard", views).served(access) as bound:
+    async with Site("receiver.dashboard", views).served(access, limits_s=CHANGE_LIMITS_S) as bound:
         yield bound
 
 

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from orbit.mysql.pool import LanePool
 from orbit.page.share import TimeShare, following_tasks, uninterrupted
 from orbit.page.site import Content, Site
-from orbit.runtime.monitor import EXCHANGE_S, Page
+from orbit.runtime.monitor import Page
 from orbit.sdk import OrbitClient
 from receiver.core.observe.survey import CHECKS_KEY, UNCONFIRMED_AGE_KEY
 from receiver.dashboard import results, site
 from receiver.dashboard.decisions import see_other
 from receiver.dashboard.request import Connections, PageRequest, Unavailable
-from receiver.dashboard.served import READ_TIMEOUT_S, to_page_request, to_response
+from receiver.dashboard.served import CHANGE_LIMITS_S, SENDING_S, to_page_request, to_response, view_timeout_s
 from receiver.dashboard.snapshots import PageData
 from receiver.embedded.node_client import EmbeddedNodeClient
 
@@ -58,7 +58,7 @@ async def serve_pages(
         pages = Site("receiver.dashboard", views, share, embedded=settings.embedded)
         # Asyncio tasks that a page starts also count against the page's `TimeShare`.
         with following_tasks():
-            async with pages.served(access) as bound:
+            async with pages.served(access, limits_s=CHANGE_LIMITS_S) as bound:
                 yield bound
 
 
@@ -122,12 +122,14 @@ class Dashboard:
         return replace(page_request, failed_attempts=self._monitor.tally.recent_totals.others)
 
     async def _make_page(self, page_request: PageRequest) -> Page:
-        # `_connect` has a shorter limit, because it can say more about the reason.
-        page = await site.respond(page_request, partial(self._connect, page_request.user), within_s=EXCHANGE_S)
+        within_s = view_timeout_s(page_request)
+        # `_connect` has the shorter limit, because it can say more about the reason.
+        connect = partial(self._connect, page_request.user, within_s)
+        page = await site.respond(page_request, connect, within_s + SENDING_S)
         return to_response(page_request, page)
 
     @asynccontextmanager
-    async def _connect(self, user: str) -> AsyncIterator[Connections]:
+    async def _connect(self, user: str, within_s: float) -> AsyncIterator[Connections]:
         """Yield the connections for one request.
 
         The request gets its own Orbit client, so that it takes no connection from the receiver.
@@ -136,7 +138,7 @@ class Dashboard:
         credentials = receivers_client.credentials  # these may have been rotated
         checks: dict[str, str | None] = {}
         try:
-            async with asyncio.timeout(READ_TIMEOUT_S):
+            async with asyncio.timeout(within_s):
                 # The `TimeShare` must not pause here, because /readyz may be waiting for the same database check.
                 async with uninterrupted():
                     checks = await self._monitor.checks()

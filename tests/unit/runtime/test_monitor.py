@@ -284,3 +284,14 @@ def test_one_problem_makes_it_not_ready() -> None:
         "status": "not ready",
         "checks": {"database": "ok", "orbit": "not connected"},
     }
+
+
+async def test_a_path_can_have_a_time_limit_of_its_own() -> None:
+    async def endless(_: monitor.Request) -> Page:
+        await asyncio.Event().wait()
+        return await alive()
+
+    async with asyncio.timeout(LONG_S), answering(ANY, endless, limits_s={"/slow": 600.0}) as address:
+        slow = asyncio.create_task(ask(address, "GET /slow HTTP/1.0\r\n\r\n"))
+        await time_out(600.0)
+        assert await slow == b""
