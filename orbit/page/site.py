@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from jinja2 import Template
 
     from orbit.page.access import Access
-    from orbit.runtime.monitor import Address, Request
+    from orbit.runtime.monitor import Address, Pages, Request
 
 HEADERS: Final[Mapping[str, str]] = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self';"
@@ -102,13 +102,18 @@ class Site:
         }
 
     @asynccontextmanager
-    async def served(self, access: Access, *, limits_s: Mapping[str, float] | None = None) -> AsyncIterator[Address]:
+    async def served(
+        self, access: Access, *, limits_s: Mapping[str, float] | None = None, probes: Pages | None = None
+    ) -> AsyncIterator[Address]:
         """Answer those who have `access` inside this context. Yields the address with its port. Raises CannotListen.
 
-        `limits_s` has the time limits of the paths that need longer than the server's usual one.
+        `limits_s` has the time limits of the paths that need longer than the server's usual one. `probes` are
+        answered without a token and for any host, because a load balancer asks by address. They must reveal nothing.
         """
 
         async def guarded(request: Request) -> Page:
+            if probes and request.path in probes:
+                return await probes[request.path]()
             return access.refusal(request) or await self.answer(request)
 
         async with answering(access.address, guarded, takes_forms=access.has_buttons, limits_s=limits_s) as bound:

@@ -237,7 +237,7 @@ def dashboard() -> None:
     keeps running during an outage of MySQL or Orbit. A running receiver carries out the retries that you request.
 
     Buttons, or an address that other machines can reach, need a token in RECEIVER_PAGE_TOKEN. It is the password in the
-    browser.
+    browser. A load balancer can probe /livez, which needs no token.
     """
 
 

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.page.site import Site
+from orbit.runtime.monitor import alive
 from receiver.dashboard import results, site
 from receiver.dashboard.connections import connect
 from receiver.dashboard.served import CHANGE_LIMITS_S, to_page_request, to_response, view_timeout_s
@@ -28,6 +29,8 @@ MAX_CONCURRENT_REQUESTS: Final = 4
 """Further requests wait, which limits the connections to MySQL."""
 
 _LINKS: Final = {"results": "The stored results"}
+_PROBES: Final = {"/livez": alive}
+"""It asks neither MySQL nor Orbit, because the dashboard is needed most while they are down."""
 
 
 @asynccontextmanager
@@ -51,7 +54,7 @@ async def serve_pages(access: Access, variables: Mapping[str, str]) -> AsyncIter
         return to_response(page_request, page)
 
     views = {f"/{path}": send_page for path in (*site.PATHS, *results.VIEWS)}
-    async with Site("receiver.dashboard", views).served(access, limits_s=CHANGE_LIMITS_S) as bound:
+    async with Site("receiver.dashboard", views).served(access, limits_s=CHANGE_LIMITS_S, probes=_PROBES) as bound:
         yield bound
 
 
