@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
 
-from orbit.mysql.errors import NotCommitted
+from orbit.mysql.errors import DatabaseError, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configured_level
 from orbit.runtime.output import write_lines
-from orbit.sdk import HTTPError
+from orbit.sdk import HTTPError, OrbitClient
 from receiver.core.command.run import (
     connect_orbit_and_database,
     exit_on_error,
@@ -25,6 +26,7 @@ from receiver.core.records.migrate import migrate
 from receiver.core.restore.gap import end_gap_if_empty
 from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
 from receiver.core.setup.install import AlreadyInstalled, init
+from receiver.core.setup.last_handler import check_reopened
 from receiver.core.setup.subscribe import find_first_closed, list_other_receivers, subscribe, window_advice
 
 if TYPE_CHECKING:
@@ -123,7 +125,11 @@ def _subscribe(settings: Settings) -> None:
 
 async def _subscribe_with_database(settings: Settings) -> Subscription:
     async with Lane(settings.dsn, name="receiver-init") as lane:
-        return await subscribe(settings, lane)
+        subscription = await subscribe(settings, lane)
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            with suppress(DatabaseError):  # the receiver's start repeats the check
+                await check_reopened(client, lane, settings, subscription)
+        return subscription
 
 
 async def _say_what_was_missed(settings: Settings, subscription: Subscription) -> bool:

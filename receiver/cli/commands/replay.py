@@ -30,13 +30,12 @@ from receiver.core.command.inspection import resolve_task_id
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, read_subscribed_settings, run_or_exit
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.handler.function import is_handler_named
-from receiver.core.handler.mistakes import MistakeKind
-from receiver.core.observe import mistakes
 from receiver.core.restore.fence import Fence
 from receiver.core.restore.gap import may_be_removed
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.restore.replay import ReplayCounts, ReplaySelection, open_replay
 from receiver.core.settings import UNNAMED_HANDLER, warn_of_weak_tls
+from receiver.core.setup import last_handler
 from receiver.core.setup.admission import Admission
 from receiver.core.setup.binding import BindingRefused, bind, check_binding
 from receiver.core.setup.names import read_names
@@ -111,7 +110,7 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
         admission = Admission(settings, fence.require, fence.check_server)
         await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
-            await _warn_of_dangers(lane, settings, subscription, selections[0].source)
+            await _warn_of_dangers(client, lane, settings, subscription, selections[0].source)
             await fence.resume(lane)  # declares that no restore is running
         replayer = await stack.enter_async_context(open_replay(client, settings, admission))
         pages = await _read_first_pages(replayer, selections)
@@ -206,28 +205,29 @@ async def _check_database(
 
 
 async def _warn_of_dangers(
-    lane: Lane, settings: ConsumeSettings, subscription: Subscription, source: ReplaySource
+    client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription, source: ReplaySource
 ) -> None:
     """Warn if the replay may duplicate the user's rows or leave them out, and record that for `receiver status`."""
     if settings.handler is None:
         # If the receiver has had a handler before, store that it now runs without one. Its next start with a handler
         # then records a mistake for `receiver status`, because the handler has missed these results.
-        await mistakes.record_configured_handler(lane, settings, earlier_names=())
+        await last_handler.record_configured_handler(client, lane, settings, earlier_names=())
         return
-    last_handler = await mistakes.read_configured_handler(lane, settings)
+    last_name = await last_handler.read_configured_handler(lane, settings)
     # UNNAMED_HANDLER is stored for a handler that has no importable name, so it cannot be compared with this one.
-    if last_handler and last_handler != UNNAMED_HANDLER and not is_handler_named(settings.handler, last_handler):
+    if last_name and last_name != UNNAMED_HANDLER and not is_handler_named(settings.handler, last_name):
         _warn_and_confirm(
-            f"the receiver last ran with {last_handler}, which never gets what is replayed with {settings.handler_name}"
+            f"the receiver last ran with {last_name}, which never gets what is replayed with {settings.handler_name}"
         )
     earlier_names = (await read_names(lane, settings.scope, subscription)).others
     # If a receiver of another name has the same handler, it has already written the rows for these results. That is no
-    # danger with --missing, because the restore that has lost the events has undone those rows too.
+    # danger with --missing, because the restore that has lost the events has undone those rows too. A name that
+    # is closed by now has written its rows all the same, so the warning stays, although it is no lasting mistake.
     if source is not ReplaySource.ACKNOWLEDGED and (
-        other_receiver := await mistakes.find_receiver_with_same_handler(lane, settings, earlier_names)
+        others := await last_handler.find_receivers_with_same_handler(lane, settings, earlier_names)
     ):
-        _warn_and_confirm(f"the receiver {other_receiver} has the same handler, so a replay can double your rows")
-        await mistakes.record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other_receiver)
+        _warn_and_confirm(f"the receiver {others[0]} has the same handler, so a replay can double your rows")
+        await last_handler.record_same_handler(client, lane, settings, settings.handler_name, others)
 
 
 def _warn_and_confirm(danger: str) -> None:

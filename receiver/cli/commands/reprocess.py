@@ -25,13 +25,13 @@ from receiver.core.command.run import EXIT_USAGE, fail, print_stderr, read_setti
 from receiver.core.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.core.handler.function import is_handler_named
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.observe.mistakes import read_configured_handler
 from receiver.core.records import state
 from receiver.core.repair import RepairRefused
 from receiver.core.repair.reprocess.index import SubjectIndex
 from receiver.core.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.settings import load_batch_size, load_mistakes, load_settings, warn_of_weak_tls
+from receiver.core.setup.last_handler import read_configured_handler
 from receiver.core.setup.startup import check_essentials
 
 if TYPE_CHECKING:

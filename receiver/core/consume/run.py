@@ -26,11 +26,11 @@ from receiver.core.consume.subscription import find_subscription, retry_while_un
 from receiver.core.handler.router import Router
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.hangs import HangWatch
-from receiver.core.observe.mistakes import record_configured_handler
 from receiver.core.observe.monitor import Monitor
 from receiver.core.restore.gap import end_gap_if_empty
 from receiver.core.setup.binding import bind
 from receiver.core.setup.connections import warn_of_limit
+from receiver.core.setup.last_handler import record_configured_handler
 from receiver.core.setup.startup import check_handler_tables
 
 if TYPE_CHECKING:
@@ -160,7 +160,7 @@ async def _run_startup_checks(
     binding = await retry_while_unavailable(partial(bind, client, probe.lane, settings, subscription))
     await admission.prepare(probe.lane, subscription, binding)
     await _log_gap(client, probe.lane, settings)
-    await record_configured_handler(probe.lane, settings, admission.earlier_names)
+    await record_configured_handler(client, probe.lane, settings, admission.earlier_names)
     if not admission.earlier_names and (names := await probe.other_names()):
         # A new receiver name can be intended. But if it is a mistake, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))

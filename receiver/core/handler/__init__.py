@@ -29,6 +29,7 @@ pipeline           sends the statements of all calls in a transaction, joined wh
 queued             traces the error of a queued statement back to its call of `execute_later`
 encryption_scope   whether a call or a task has got decrypted data, and so must encrypt what it sends
 mistakes           problems of a handler that are reported although its event is stored
+mistake_rows       writes them to the database
 errors             the exception that a failed statement raises
 stored_paths       keeps the paths under which exceptions are stored
 guard              which statements may be sent

@@ -4,6 +4,7 @@ install        creates the tables
 subscribe      creates the receiver's subscription in Orbit, and finds it again
 binding        ties the subscription to one receiver name and one database
 names          remembers the receiver's earlier names
+last_handler   remembers its handler, to find one that runs under two names or was left out
 senders        decides which receivers may submit the outbox's tasks
 startup        checks the server's settings and the tables
 probe          tests that the database can store and commit events

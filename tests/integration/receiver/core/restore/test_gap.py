@@ -8,11 +8,11 @@ from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.core.config.retention import EMBEDDED_RETENTION
 from receiver.core.handler.mistakes import MistakeKind
-from receiver.core.observe.mistakes import record_configuration_mistake
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.fence import Fence
 from receiver.core.retention.retention import RetentionJob
 from receiver.core.settings import load_consume_settings
+from receiver.core.setup.last_handler import record_configuration_mistake
 from tests.integration.receiver.core.commands.test_failures import shop  # noqa: F401 - a fixture
 from tests.integration.receiver.core.repair.test_reports import succeeds
 from tests.support.database.admin import named_rows
