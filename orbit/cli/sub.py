@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
 from functools import partial
 from typing import Final
@@ -21,12 +22,14 @@ from orbit.sdk import (
     EventType,
     Limits,
     OrbitClient,
+    Subscription,
+    SubscriptionPage,
     new_operation_key,
 )
 from orbit.sdk.http.transport import CONNECTIONS
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
-from orbit.terminal.lines import members
+from orbit.terminal.lines import members, word
 from orbit.terminal.printer import Printer, json_option
 
 _FIRST: Final = ("subscription_id", "enabled", "event_types", "window", "attempt_budget")
@@ -100,14 +103,26 @@ def list_subscriptions(*, as_json: bool) -> None:
 
     Only subscriptions to the credentials' queue are listed, including closed ones.
     """
-    out = Printer(as_json, _FIRST, columns=("subscription_id", "enabled", "closed"))
+    out = Printer(as_json, _FIRST, columns=("subscription_id", "receiver", "enabled", "closed"))
 
     async def work(client: OrbitClient) -> None:
         with out.table(nothing="there are no subscriptions; to create one, run: orbit sub create"):
-            for subscription in (await client.list_subscriptions()).subscriptions:
-                out(subscription)
+            page = await client.list_subscriptions()
+            for subscription in page.subscriptions:
+                # A line has the whole binding, for which a table has no room.
+                name = _receiver_name(subscription, page) if out.for_people else None
+                out(subscription, {"receiver": word(name)} if name else None)
 
     run(work)
+
+
+def _receiver_name(subscription: Subscription, page: SubscriptionPage) -> str | None:
+    """Until a receiver's first start binds its subscription, only the key of `receiver init --subscribe` names it."""
+    if subscription.binding:
+        return subscription.binding.name
+    key = (page.keys or {}).get(subscription.subscription_id, "")
+    named = re.fullmatch(rf"receiver\.(.+)\.{subscription.queue_id}", key)
+    return named[1] if named else None
 
 
 @sub.command()

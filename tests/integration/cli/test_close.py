@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from orbit.protocol.json.values import new_id
 from tests.support.checkout import ROOT
 from tests.support.receiver.fixtures.process import cancelled_task, receiver_variables, subscribe
 
@@ -55,3 +56,18 @@ async def test_a_person_is_asked(tmp_path, node, credentials, platform_dsn, api,
             await process.wait()
         os.close(keyboard)
     assert await is_closed(api, subscription_id) == (code == 0)
+
+
+@pytest.mark.parametrize("columns", [80, 200])
+async def test_a_person_can_choose_a_subscription_by_its_receiver(orbit, api, columns):
+    nameless, bound = await subscribe(api), await subscribe(api)
+    binding = {"name": "billing", "database_id": new_id(), "location": new_id(), "handler": True}
+    (await api.http.post(f"/v1/subscriptions/{bound}/bind", json=binding)).raise_for_status()
+    never_started = await subscribe(api, key=f"receiver.search.v2.{api.queue_id}")
+
+    head, *lines = await orbit.in_terminal(columns, "sub", "list")
+
+    beside_id = dict(line.split()[:2] for line in lines if line.startswith((nameless, bound, never_started)))
+    assert beside_id == {nameless: "true", bound: "billing", never_started: "search.v2"}
+    assert {"receiver", "enabled", "closed"} <= set(head.split())
+    assert not any("receiver" in listed for listed in (await orbit("sub", "list", "--json")).objects())
