@@ -98,6 +98,7 @@ def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object
         if not is_applied or "tx" in inspect.signature(function).bind_partial(*args, **kwargs).arguments:
             return function(*args, **kwargs)
         from receiver.celery.exactly_once import eager_transaction  # it needs SQLAlchemy
+        from receiver.core.handler.lock_advice import explain_with_lock
 
         with eager_transaction.open_transaction() as tx:
             try:
@@ -105,6 +106,9 @@ def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object
             except Ignore as error:
                 # An ignored task commits, as in a worker.
                 ignored = error
+            except TypeError as error:
+                explain_with_lock(error)
+                raise
         raise ignored
 
     return call

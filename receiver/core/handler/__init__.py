@@ -15,6 +15,7 @@ threads            the thread of a call
 unreturned         notices when no call returns any more
 ending             tells SQLAlchemy and Django whether the transaction has committed
 awaits             detects forgotten awaits
+lock_advice        explains the error of `with transaction.lock(...)`
 watch              detects writes through other connections
 after_import       lets `watch` hook into Django as soon as that is imported
 unwritten          detects changes that are left in the application's own sessions

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
+from receiver.core.handler.lock_advice import explain_with_lock
 from receiver.core.handler.queued import explain_await
 from receiver.core.handler.scope import Misplaced
 from receiver.core.handler.transaction import OnlyAsync
@@ -62,6 +63,7 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
             raise call.dbapi.failure  # the awaitable has caught this error, but it must still lead to the move
     except Exception as error:
         explain_await(error)
+        explain_with_lock(error)
         if was_moved:  # it has now failed in both places
             is_misplaced = False
         elif has_returned:  # its awaitable has failed: case 2 in the module's docstring

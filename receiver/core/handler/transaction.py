@@ -94,6 +94,7 @@ class Transaction:
         """Wait until no other transaction has this name, in any receiver on this database, and keep it until COMMIT.
 
         Call it before you read what you will change. It is a row lock, and different names can share a row.
+        It is no context manager, so call it without `with`.
         """
         await self.execute(locks.LOCK, locks.parameters_for(name))
 

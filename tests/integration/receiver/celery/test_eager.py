@@ -179,6 +179,16 @@ async def test_an_eager_task_can_lock(site):
     assert await to_thread(lambda: task.apply().get()) == [(1,)]
 
 
+async def test_an_eager_task_gets_advice_for_a_lock_as_a_context_manager(site):
+    def lock_a_block(*, tx):
+        with tx.lock("forum"):
+            pass
+
+    task = site.task(lock_a_block, exactly_once=True)
+    with pytest.raises(TypeError, match=r"transaction\.lock\(name\)"):
+        await to_thread(lambda: task.apply().get())
+
+
 async def test_an_eager_task_can_queue(site):
     def match(ids, *, tx):
         tx.execute_later("SET @n = 2")

@@ -1,6 +1,7 @@
 """Calls that pass the same name to `transaction.lock` run one after the other."""
 
 import asyncio
+from contextlib import ExitStack
 
 import pytest
 
@@ -123,6 +124,67 @@ async def test_a_forgotten_await_fails_the_result(receiver):
 
     with pytest.raises(HandlerFailed, match=r"lock\(\) was called without await"):
         await store(receiver, forget, 1)
+
+
+def plain_with(transaction, _):
+    with transaction.lock("counter"):
+        pass
+
+
+def plain_stack(transaction, _):
+    with ExitStack() as stack:
+        stack.enter_context(transaction.lock("counter"))
+
+
+async def unawaited_with(transaction, _):
+    with transaction.lock("counter"):
+        pass
+
+
+async def unawaited_async_with(transaction, _):
+    async with transaction.lock("counter"):
+        pass
+
+
+async def awaited_with(transaction, _):
+    with await transaction.lock("counter"):
+        pass
+
+
+async def awaited_async_with(transaction, _):
+    async with await transaction.lock("counter"):
+        pass
+
+
+def wrapped_async_with(transaction, event):
+    return unawaited_async_with(transaction, event)
+
+
+@pytest.mark.parametrize(
+    "handler",
+    [
+        plain_with,
+        plain_stack,
+        unawaited_with,
+        unawaited_async_with,
+        awaited_with,
+        awaited_async_with,
+        wrapped_async_with,
+    ],
+)
+async def test_a_lock_as_a_context_manager_gets_advice(receiver, handler):
+    with pytest.raises(HandlerFailed, match=r"transaction\.lock\(name\)"):
+        await store(receiver, handler, 1)
+
+
+async def test_another_wrong_context_manager_gets_no_advice_about_locks(receiver):
+    def handler(_transaction, _event):
+        with None:
+            pass
+
+    with pytest.raises(HandlerFailed, match="TypeError") as failed:
+        await store(receiver, handler, 1)
+    assert "lock(" not in str(failed.value)
 
 
 async def test_a_name_must_be_a_string(receiver):
