@@ -5,12 +5,14 @@ import json
 
 import pytest
 from msgspec import Raw
+from msgspec.structs import replace
 
 from orbit.sdk import (
     CreateSubscription,
     EventConsumer,
     EventType,
     OrbitClient,
+    ReceiverIdentity,
     SubmitTask,
     SubscriptionClosed,
     new_operation_key,
@@ -96,3 +98,29 @@ def test_an_older_node_takes_it_for_paused_and_cannot_reopen_it(mysql, tmp_path,
     query(platform, "UPDATE tasks SET updated_at = '2020-01-01'")
     release.run(environ, "orbit-admin", "queue", "retention", queue_id, "--days", "1")
     assert release.run(environ, "orbit-admin", "prune").strip() == "removed=3"
+
+
+@pytest.mark.long
+def test_nodes_of_both_releases_deliver_to_just_the_open_subscriptions(mysql, tmp_path, tree_of):
+    release, platform = tree_of(FIRST_WITH_CLOSING), new_database(mysql)
+    environ = install(release, platform, tmp_path)
+    TODAY.run(environ, "orbit-admin", "migrate")
+
+    async def check(on_old, on_new):
+        async with OrbitClient.from_environment(on_old) as old, OrbitClient.from_environment(on_new) as new:
+            receiver = ReceiverIdentity(name="shop", location="0" * 32)
+            request = CreateSubscription(queue_id=new.credentials.queue_id, event_types=[EventType.CANCELLED])
+            await cancel_a_task(new)
+            created, closed, reopened = [
+                (await old.create_subscription(key, request)).subscription_id for key in ("a", "b", "c")
+            ]
+            await old.close_subscription(closed)
+            await new.close_subscription(reopened)
+            await cancel_a_task(new)
+            await new.create_subscription("c", replace(request, receiver=receiver))
+            await cancel_a_task(old)
+            await cancel_a_task(new)
+            return [len((await new.list_deliveries(found)).deliveries) for found in (created, closed, reopened)]
+
+    with release.node(environ) as on_old, TODAY.node(environ) as on_new:
+        assert asyncio.run(check(on_old, on_new)) == [3, 0, 2]

@@ -81,9 +81,12 @@ def test_an_interrupted_installation_ends_with_the_tables_of_the_queries_and_tak
     keys = [(table, one) for table in tables for one in (table.primary_key, *table.indexes)]
     keys += [(table, one) for table in tables for one in table.constraints if isinstance(one, UniqueConstraint)]
     listed = "table_name, GROUP_CONCAT(column_name ORDER BY seq_in_index), MAX(non_unique)"
-    assert rows(dsn, "table_name", "statistics", "AND index_name = 'ix_tasks_label_id'") == {("tasks",)}
-    assert rows(dsn, listed, "statistics", "AND index_name <> 'ix_tasks_label_id' GROUP BY table_name, index_name") == {
-        (table.name, ",".join(one.columns.keys()), one in table.indexes) for table, one in keys if one.columns
+    functional = ("ix_tasks_label_id", "ix_subscriptions_open")
+    assert rows(dsn, "table_name", "statistics", f"AND index_name IN {functional}") == {("tasks",), ("subscriptions",)}
+    assert rows(dsn, listed, "statistics", f"AND index_name NOT IN {functional} GROUP BY table_name, index_name") == {
+        (table.name, ",".join(one.columns.keys()), one in table.indexes)
+        for table, one in keys
+        if one.name not in functional
     }
     assert rows(dsn, "table_name", "partitions", "AND partition_name = 'p15'") == {(one,) for one in SPREAD}
 

@@ -35,6 +35,7 @@ from orbit.protocol.json.values import new_id
 from orbit.server.decide import event
 from orbit.server.decide import task as decide
 from orbit.server.records.keys import missing_columns
+from orbit.server.records.subscriptions import IS_OPEN, by_open_index
 from orbit.server.records.tables import deliveries, events, queues, subscriptions, tasks
 from orbit.server.wake import Wake, queue_key, subscription_key, task_key
 
@@ -56,7 +57,8 @@ _SEEN: Final = (
             )
         )
     )
-    .where(subscriptions.c.queue_id == queues.c.queue_id)
+    .prefix_with(by_open_index(subscriptions.name))
+    .where(subscriptions.c.queue_id == queues.c.queue_id, IS_OPEN)
     .correlate(queues)
     .scalar_subquery()
 )
@@ -80,9 +82,9 @@ _LOCK_QUEUE: Final = compile_statement(
     .with_for_update(read=True)
 )
 _SUBSCRIBERS: Final = compile_whole(
-    select(subscriptions.c.subscription_id, subscriptions.c.event_types, subscriptions.c.attempt_budget).where(
-        subscriptions.c.queue_id == bindparam("queue_id")
-    )
+    select(subscriptions.c.subscription_id, subscriptions.c.event_types, subscriptions.c.attempt_budget)
+    .prefix_with(by_open_index(subscriptions.name))
+    .where(subscriptions.c.queue_id == bindparam("queue_id"), IS_OPEN)
 )
 _LOCK_TASK: Final = compile_statement(select(tasks).where(tasks.c.task_id == bindparam("task_id")).with_for_update())
 _INSERT_TASKS: Final = InsertRows(tasks, [column.name for column in tasks.c if column.computed is None])
@@ -253,10 +255,7 @@ class Ledger:
         if seen_count != count:
             # Otherwise, a subscription would silently never get the event.
             found = await tx.fetch_whole(_SUBSCRIBERS, queue)
-        # Closed subscriptions have no budget.
-        subscribers = tuple(
-            Subscriber(name, frozenset(types.split(" ")), budget) for name, types, budget in found if budget
-        )
+        subscribers = tuple(Subscriber(name, frozenset(types.split(" ")), budget) for name, types, budget in found)
         limits = concurrency_limit, start_limit, start_window_ms
         return cls(tx, wake, queue_id, now, subscribers, limits=limits, offer=offer), answers
 

@@ -51,7 +51,7 @@ READ_BUDGET_S: Final = 5.0
 
 FIRST_COMPATIBLE: Final = "0028"
 """The revisions after this one only add. Nodes from before it need exactly their own revision."""
-_OLDEST_USABLE: Final = {"0047": "0043"}
+_OLDEST_USABLE: Final = {"0048": "0043"}
 """For a head revision, the oldest one on which its nodes work, without the newer features; see `unmigrated`."""
 
 TABLE_ACCESS_DENIED: Final = 1142

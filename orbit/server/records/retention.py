@@ -11,7 +11,7 @@ from orbit.mysql.statement import Statement, compile_statement, same
 from orbit.protocol.celery import PAYLOAD_VERSION
 from orbit.server.decide.delivery import OVER
 from orbit.server.records.attempts import TOKEN_FLOOR
-from orbit.server.records.subscriptions import OPEN
+from orbit.server.records.subscriptions import OPEN, by_open_index
 from orbit.server.records.tables import (
     attempts,
     audit,
@@ -51,7 +51,12 @@ _FIRST_OPEN: Final = " UNION ALL ".join(
 )
 OPEN_SINCE: Final = Statement(f"SELECT MIN(created_at) FROM ({_FIRST_OPEN}) AS firsts", ("subscription_id",) * 4)
 """One statement, so that a delivery that changes its state meanwhile is not missed."""
-SUBSCRIPTIONS: Final = compile_statement(select(subscriptions.c.subscription_id).where(same(subscriptions, "queue_id")))
+SUBSCRIPTIONS: Final = Statement(
+    f"SELECT subscription_id FROM {subscriptions} AS s WHERE queue_id = %s AND ({OPEN} OR ("
+    f"SELECT 1 FROM {deliveries} FORCE INDEX (uq_deliveries_event) WHERE subscription_id = s.subscription_id LIMIT 1))",
+    ("queue_id",),
+)
+"""Those that can have deliveries. Each of them costs a lookup for every event that is removed."""
 OPEN_SUBSCRIPTIONS: Final = Statement(
     f"SELECT subscription_id, enabled FROM {subscriptions} AS s WHERE queue_id = %s AND {OPEN}", ("queue_id",)
 )
@@ -90,8 +95,8 @@ MEMBERS: Final = Statement(
             SELECT JSON_ARRAYAGG(details->>'$.new_task_id') FROM {audit} FORCE INDEX (ix_audit_object)
             WHERE object_id = t.task_id AND action = 'task.retry'
         )),
-        (SELECT MAX(d.updated_at) {_DELIVERIES_OF_TASK}),
-        (SELECT MAX(d.state NOT IN ({_OVER})) {_DELIVERIES_OF_TASK})
+        (SELECT {by_open_index()} MAX(d.updated_at) {_DELIVERIES_OF_TASK}),
+        (SELECT {by_open_index()} MAX(d.state NOT IN ({_OVER})) {_DELIVERIES_OF_TASK})
     FROM {tasks} AS t FORCE INDEX (PRIMARY) WHERE task_id IN (%s)
     """,
     ("task_ids",),
@@ -154,8 +159,8 @@ REMEMBER: Final = Statement(
 FIRST_REMEMBERED: Final = Statement(
     f"SELECT subscription_id, (SELECT acked_at FROM {removed_deliveries} AS r"
     " WHERE r.subscription_id = s.subscription_id"
-    f" ORDER BY acked_at DESC LIMIT {REMEMBERED - 1}, 1) FROM {subscriptions} AS s WHERE queue_id = %s",
-    ("queue_id",),
+    f" ORDER BY acked_at DESC LIMIT {REMEMBERED - 1}, 1) FROM {subscriptions} AS s WHERE subscription_id IN (%s)",
+    ("subscription_ids",),
 )
 FORGET: Final = Statement(
     f"DELETE FROM {removed_deliveries} WHERE subscription_id = %s AND acked_at < %s", ("subscription_id", "before")

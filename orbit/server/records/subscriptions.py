@@ -26,14 +26,18 @@ KEYS: Final = compile_whole(
         same(operations, "namespace_id", "application_id", "kind")
     )
 )
-OPEN: Final = "s.attempt_budget > 0"
+OPEN: Final = "SIGN(s.attempt_budget) = 1"
 """Whether the subscription `s` is not closed.
 
 Only closing and reopening change a budget, so a node that knows neither cannot undo this mark. A closed subscription
 is also paused, and has a window of 0, so that an older node sends nothing even after it has resumed it.
+
+This is the expression of `ix_subscriptions_open`. It is an equality, because a join would read the whole of a range.
 """
-IS_OPEN: Final = subscriptions.c.attempt_budget > literal_column("0")
+IS_OPEN: Final = func.sign(subscriptions.c.attempt_budget) == literal_column("1")
 """The same, for statements that are built with SQLAlchemy."""
+CLOSED: Final = "SIGN(s.attempt_budget) = 0"
+"""The opposite, in the form that the index serves."""
 COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id"), IS_OPEN))
 INSERT: Final = compile_statement(insert(subscriptions))
 RECEIVER: Final = "s.binding->>'$.name'"
@@ -46,6 +50,14 @@ SET_ENABLED, SET_WINDOW, SET_BINDING, SET_EARLIER_NAMES = (
     )
     for column in ("enabled", "window_size", "binding", "earlier_names")
 )
+
+
+def by_open_index(table: str = "s") -> str:
+    """Return the hint for reading a queue's open subscriptions. With old statistics, MySQL would read them all.
+
+    Unlike FORCE INDEX, it is no error before the migration has added the index.
+    """
+    return f"/*+ INDEX({table} ix_subscriptions_open) */"
 
 
 @dataclass(frozen=True, slots=True)

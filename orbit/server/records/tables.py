@@ -210,6 +210,7 @@ subscriptions: Final = Table(
     Column("binding", String(512, collation="ascii_bin"), nullable=True),  # JSON
     Column("earlier_names", Text),  # separated by single blanks; see `decide.subscription`
     Index("ix_subscriptions_queue", "queue_id"),
+    Index("ix_subscriptions_open", "queue_id", text("(SIGN(attempt_budget))")),
     Index("ix_subscriptions_owner", "namespace_id", "application_id", "created_at"),
     **OPTIONS,
 )

@@ -254,7 +254,7 @@ async def _remove_tasks(tx: Transaction, rule: Rule, tasks: Sequence[Member]) ->
     rows["deliveries"] = {"delivery_nos": _column(delivered)}
     if delivered:
         await tx.execute(sql.REMEMBER, rows["deliveries"])
-        for subscription_id, first in await tx.fetch(sql.FIRST_REMEMBERED, queue):
+        for subscription_id, first in await tx.fetch(sql.FIRST_REMEMBERED, {"subscription_ids": subscription_ids}):
             if first is not None:
                 await tx.execute(sql.FORGET, {"subscription_id": subscription_id, "before": first})
     attempt_ids = _column(await tx.fetch(sql.ATTEMPTS, {"task_ids": found}))

@@ -267,7 +267,7 @@ PLANS: list[tuple[str, Statement, dict[str, Any], dict[str, tuple[str, int]]]] =
     ("look for a queue", queues.EXISTS, {"queue_id": ID, "namespace_id": ID}, {"queues": ("PRIMARY", 1)}),
     ("read a queue", queues.READ, {"queue_id": ID}, {"queues": ("PRIMARY", 1), "namespaces": ("PRIMARY", 1)}),
     ("open a ledger", ledger._LOCK_QUEUE, {"queue_id": ID}, {"queues": ("PRIMARY", 1)}),
-    ("subscribers", ledger._SUBSCRIBERS, {"queue_id": ID}, {"subscriptions": ("ix_subscriptions_queue", 2)}),
+    ("subscribers", ledger._SUBSCRIBERS, {"queue_id": ID}, {"subscriptions": ("ix_subscriptions_open", 2)}),
     ("lock a task", ledger._LOCK_TASK, {"task_id": ID}, {"tasks": ("PRIMARY", 1)}),
     ("read a task", task_reads.TASK, {"task_id": ID}, {"tasks": ("PRIMARY", 1)}),
     ("read outlines", task_reads.OUTLINES, {"task_ids": [ID, NAMESPACE]}, {"tasks": ("PRIMARY", 2)}),

@@ -8,7 +8,7 @@ from orbit.protocol.worker.frames import Capacity, Description, NamedQueue
 from orbit.sdk import HTTPError, OrbitClient, TaskState
 from orbit.server.records.layout import VERSION_TABLE
 from orbit.server.records.migrate import check_schema, migrate
-from orbit.server.records.tables import queues, worker_instances
+from orbit.server.records.tables import queues, subscriptions, worker_instances
 from tests.integration.server.services.tasks.test_causes import credentials_of
 from tests.integration.server.web.pages.test_figures import page_of
 from tests.support.database import admin
@@ -17,6 +17,7 @@ from tests.support.wire.worker_client import TEXT, WorkerClient, registration
 pytestmark = [pytest.mark.older_mysql, pytest.mark.oceanbase]
 
 BACK_TO_0044 = (
+    f"DROP INDEX ix_subscriptions_open ON {subscriptions}",
     f"DROP INDEX ix_worker_instances_session ON {worker_instances}",
     f"ALTER TABLE {worker_instances} DROP COLUMN name, DROP COLUMN host, DROP COLUMN pid, DROP COLUMN queue_names",
     f"ALTER TABLE {worker_instances} DROP COLUMN key_ids",
