@@ -23,6 +23,7 @@ The forms of `change_tasks` have these fields, besides the conditions:
     outcome, value      for resolve, the declared outcome and its value, with a `note`
     from                the cursors at which a bulk change continues
     changed, stopping   how many tasks it has affected so far
+    before              how many of them were affected before the list last began again
 """
 
 from __future__ import annotations
@@ -160,7 +161,6 @@ async def _confirmation_page(
         "gaps": sorted(resends.gaps),
         # For a task whose result is not stored, the action applies to that result, so the page explains it differently.
         "has_results": any(task.status.place is Location.RESULT for task in tasks),
-        "has_given_up": any(task.status.place is Location.RESULT and not task.status.is_urgent for task in tasks),
         "has_others": any(task.status.place is not Location.RESULT for task in tasks),
         "effects": Counter(task.status.effect for task in tasks if task.status.effect),
         "tasks": shown,
@@ -184,7 +184,7 @@ async def _collect_tasks(reader: TaskReader, task_filter: TaskFilter, resends: R
         await resends.check(page.tasks)
         tasks += page.tasks
         cursors = page.next
-    return tasks, not cursors
+    return list({task.ref: task for task in tasks}.values()), not cursors
 
 
 def _parse_decision(fields: Mapping[str, str], action: Action) -> Decision:
@@ -214,20 +214,27 @@ async def _continue_bulk_change(reader: TaskReader, request: PageRequest, decisi
         raise InvalidValue("The form", "must be that of the question before")
     task_filter = parse_filter({**fields, "since": fields.get("first", ""), "until": fields["last"]}, reader.now)
     cursors, counts = parse_cursors(fields), Counter({name: parse_count(fields, name) for name in COUNT_FIELDS})
+    before = parse_count(fields, "before")
+    # Results that are being tried move between the sources of a list, and so can slip past its cursors. A cancelled one
+    # leaves the list, so that can be read again until it has nothing to cancel.
+    repeats = decision.action is Action.CANCEL and task_filter.place is Location.RESULT
     deadline, interruption = time.monotonic() + REQUEST_BUDGET_S, None
     try:
         while True:
             page = await read_page(reader, task_filter, BATCH_SIZE, cursors)
             counts += await _apply_and_record(reader, request, decision, page.tasks)
             cursors = page.next
-            if not cursors or time.monotonic() >= deadline:
+            if not cursors and repeats and counts.total() > before:
+                cursors, before = None, counts.total()
+            elif not cursors:
+                return _redirect_when_done(fields, decision.action, counts, parse_count(fields, "total"), [])
+            if time.monotonic() >= deadline:
                 break
     except (OrbitError, DatabaseError) as error:
         interruption = explain_error(error)
-    if cursors is not None and not cursors:  # the list is at its end; None means that the first batch has failed
-        return _redirect_when_done(fields, decision.action, counts, parse_count(fields, "total"), [])
     progress = {
         "from": format_cursors(cursors) if cursors else "",
+        "before": str(before),
         **{name: str(counts[name]) for name in COUNT_FIELDS},
     }
     values = {

@@ -241,43 +241,68 @@ async def test_a_verdict_that_cannot_be_renewed_is_withdrawn(shop, chromium):
         browser.complaints.clear()  # the browser mentions the failed request
 
 
+async def until_figures(shop, visitor, receiver, expected):
+    """Wait until the page, `status` and the metrics have these counts by exception class."""
+    (line,) = await receiver.logged(message("monitoring"))
+
+    async def read():
+        async with httpx.AsyncClient(trust_env=False) as client:
+            metrics = (await client.get(f"http://{line['address']}/metrics")).text
+        status = await shop.status()
+        return (
+            {name: count for name, (count, _) in counts_by_class(await visitor.open("./")).items()},
+            {cause.split()[1]: count for cause, count in status["failing_by_cause"].items()},
+            float(re.search(r"^receiver_failed_results (.*)", metrics, re.MULTILINE)[1]),
+        )
+
+    await eventually(read, lambda found: found == (expected, expected, sum(expected.values())))
+
+
 @pytest.mark.long
 @pytest.mark.timeout(600)
 async def test_screenshot_of_an_incident_that_is_repaired(shop, chromium):
-    """The image in docs/dashboard.md. One of three causes is repaired, and then the receiver is killed."""
+    """The image in docs/dashboard.md. A deploy ends one cause, a Cancel the second, and a Retry the third."""
     sql = shop.tables.sql
     await sql("CREATE TABLE rates (currency VARCHAR(8), rate INT)")
     await sql("INSERT INTO rates VALUES ('EUR', 1)")
     await sql("CREATE TABLE payments (order_key VARCHAR(64), customer VARCHAR(64) NOT NULL, cents INT)")
     shop.variables["RECEIVER_HANDLER"] = "tests.support.receiver.three_causes:on_result"
-    sizes = {"order-EUR": 150, "guest-EUR": 1, "order-USD": 1700, "refund-EUR": 299}
-    keys = [f"{kind}-{number}" for kind, size in sizes.items() for number in range(size)]
+    sizes = {"order-EUR": 150, "guest-EUR": 100, "order-USD": 1700, "refund-EUR": 200}
+    keys = [f"{kind}-{number}" for number in range(1700) for kind, size in sizes.items() if number < size]
     for start in range(0, len(keys), 50):
         await shop.results(*keys[start : start + 50])
 
     viewport = {"width": 960, "height": 630}
     async with (
-        dashboard(shop.narrow) as visitor,
-        shop.receiver() as receiver,
+        dashboard(shop.variables) as visitor,
         watched(chromium, http_credentials=LOGIN, viewport=viewport) as browser,
     ):
         page = browser.page
         page.set_default_timeout(180_000)
-        await browser.open(visitor.url)
-        await page.get_by_role("heading", name="2,000 results cannot be stored").wait_for()
-        counts = {name: count for name, (count, _) in counts_by_class(await visitor.open("./")).items()}
-        assert counts == {"KeyError": 1700, "ValueError": 299, "IntegrityError": 1}
-        await page.locator("#dashboard-main").evaluate(RELOCATE, str(ROOT / "tests/support/receiver"))
-        await browser.keep("failed-results")
+        async with shop.receiver("--http", "127.0.0.1:0") as receiver:
+            await browser.open(visitor.url)
+            await page.get_by_role("heading", name=re.compile("^2,000 results cannot be stored$")).wait_for()
+            await until_figures(shop, visitor, receiver, {"KeyError": 1700, "ValueError": 200, "IntegrityError": 100})
+            await page.locator("#dashboard-main").evaluate(RELOCATE, str(ROOT / "tests/support/receiver"))
+            await browser.keep("failed-results")
+            receiver.send(signal.SIGTERM)
+            await receiver.ended()
 
-        await browser.follow(page.get_by_role("link", name=re.compile("Retry .* with KeyError")))
-        await sql("INSERT INTO rates VALUES ('USD', 2)")
-        await page.get_by_role("button", name="Retry").click()
-        await page.get_by_role("heading", name=re.compile("^300 results cannot be stored")).wait_for()
-        # The receiver makes the others due once one is stored. They then count as waiting, and no longer as failed.
-        count = "SELECT COUNT(*) AS n, COUNT(DISTINCT order_key) AS different FROM payments"
-        await eventually(lambda: sql(count), lambda rows: rows == [{"n": 1850, "different": 1850}])
+        shop.variables["RECEIVER_HANDLER"] = "tests.support.receiver.three_causes:with_dollars"
+        async with shop.receiver("--http", "127.0.0.1:0") as receiver:
+            await receiver.logged(message("failed events are due"))
+            await browser.open(visitor.url)
+            await browser.follow(page.get_by_role("link", name=re.compile("Cancel .* with ValueError")))
+            await page.get_by_role("button", name="Cancel").click()
+            await page.get_by_role("status").filter(has_text="200 results").wait_for()
+            await until_figures(shop, visitor, receiver, {"IntegrityError": 100})
 
-        receiver.send(signal.SIGKILL)
-        await shop.results("order-EUR-late")
-        await page.get_by_role("heading", name="no receiver takes them").wait_for()
+            await browser.open(visitor.url)
+            await browser.follow(page.get_by_role("link", name=re.compile("Retry .* with IntegrityError")))
+            await sql("ALTER TABLE payments MODIFY customer VARCHAR(64)")
+            await page.get_by_role("button", name="Retry").click()
+            await until_figures(shop, visitor, receiver, {})
+            await page.get_by_role("heading", name="Everything works").wait_for()
+            count = "SELECT COUNT(*) AS n, COUNT(DISTINCT order_key) AS different FROM payments"
+            assert await sql(count) == [{"n": 1950, "different": 1950}]
+            assert "Cancelled in the last day 200" in (await visitor.open("./")).text

@@ -68,6 +68,22 @@ async def test_failures_wait_outside_the_window_and_return_in_half_of_the_consum
         assert await states(client, subscription) == [("ACKED", 1)] * 10
 
 
+@pytest.mark.parametrize("keep_cause", [False, True])
+async def test_failures_that_are_made_due_get_one_attempt_back_and_can_keep_their_cause(client, keep_cause):
+    subscription = await subscribe(client)
+    await cancelled(client)
+    async with consuming(client, subscription, failing_once(RetryLater(3_600, cause="broken"))) as consumer:
+        before = await eventually(lambda: client.list_failures(subscription), lambda one: one.causes)
+        await consumer.stop(5)
+        assert [(group.waiting, group.due) for group in before.causes] == [(1, 0)]
+
+        assert [await client.retry_failed(subscription, keep_cause=keep_cause) for _ in range(2)] == [1, keep_cause]
+        groups = (await client.list_failures(subscription)).causes
+        assert [(group.waiting, group.due) for group in groups] == [(1, 1)] * keep_cause
+        assert await client.retry_failed(subscription) == keep_cause
+        assert await states(client, subscription) == [("PENDING", 0)]
+
+
 @pytest.mark.parametrize(
     ("error", "delays", "sent"),
     [
