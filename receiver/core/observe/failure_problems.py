@@ -108,7 +108,8 @@ def _unfinished_discards_problem(count: int, *, is_window_full: bool) -> Problem
     return Problem(
         source="Orbit",
         title=f"Orbit still has {_results(count)} that a person has discarded",
-        advice=f"{_WINDOW_FULL if is_window_full else ''}Finish the discard{_permission_note()}:",
+        advice=f"{_WINDOW_FULL if is_window_full else ''}A running receiver finishes the discard within 15 s, if it"
+        f" may. Otherwise, run this{_permission_note()}:",
         command=f"receiver quarantine discard --cause {DISCARDED}",
         section="OrbitDeliveriesExpired" if is_window_full else "ReceiverRefusesEvents",
         urgent=is_window_full,
