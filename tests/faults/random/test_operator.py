@@ -78,3 +78,22 @@ def test_an_excused_outcome_is_counted(installation, history, excuse):
 
     assert not outcome.failures, outcome.transcript
     assert outcome.excused == {excuse: 1}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("history", "advice"),
+    [
+        # After the restore, only Orbit knows the cause.
+        ("backup; fail; pause; restore; restart; redeliver; resume; advice", "advised redeliveries"),
+        ("fail; fail; worsen 0; retry 0; replay --all; expire; advice", "advised redeliveries"),
+        ("fail; backup_orbit; discard 0; stop; restore_orbit; advice", "advised discards"),
+        ("close; fail; subscribe; replay --all; advice", "advised waits"),
+    ],
+)
+def test_status_counts_failed_results_exactly_and_its_advice_works(installation, history, advice):
+    outcome = play(installation, parse(history))
+
+    assert not outcome.failures, outcome.transcript
+    assert not outcome.doubted.total(), outcome.transcript
+    assert outcome.checked[advice], outcome.transcript

@@ -9,6 +9,9 @@ real MySQL, with a separate Orbit and a receiver whose handler inserts one row f
 | `steps`     | says what each step does                                              |
 | `advice`    | follows what the product prints                                       |
 | `ledger`    | knows which rows there must be, and which outcomes are excused        |
+| `counts`    | knows which results must count as failed, and where that is in doubt  |
+| `audit`     | checks the counts of `status` after each step, and its advice         |
+| `output`    | finds the commands and the JSON in what the product prints            |
 | `play`      | plays one history, and judges it                                      |
 | `shrink`    | shortens one that has failed                                          |
 | `site`      | runs the node, the receiver and the commands of one history           |

@@ -16,6 +16,7 @@ from orbit.sandbox import mysql_server
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
 from tests.support.checkout import ROOT
 from tests.support.database.in_memory import cache_in_memory
+from tests.support.operator.counts import Doubt
 from tests.support.operator.generate import generate
 from tests.support.operator.installation import install
 from tests.support.operator.ledger import Excuse
@@ -63,8 +64,11 @@ def _play_all(installation, pool, histories, *, is_verbose):
     """Return the names of the histories that have failed, by the kind of failure."""
     begun = time.monotonic()
     failed, excused, results = defaultdict(set), Counter(), 0
+    checked, doubted = Counter(), Counter()
     for name, outcome in zip(histories, pool.map(partial(play, installation), histories.values()), strict=True):
         excused += outcome.excused
+        checked += outcome.checked
+        doubted += outcome.doubted
         results += len(outcome.rows)
         if is_verbose:
             say(f"{outcome.transcript}\n{name} has left these numbers of rows: {outcome.rows}")
@@ -79,6 +83,10 @@ def _play_all(installation, pool, histories, *, is_verbose):
         say(f"  {len(names):5} histories: {kind}")
     for excuse in Excuse:
         say(f"  {excused[excuse]:5} excused as {excuse.name}: {excuse.value}")
+    for kind, number in sorted(checked.items()):
+        say(f"  {number:5} checks of {kind}")
+    for doubt in Doubt:
+        say(f"  {doubted[doubt]:5} checks eased as {doubt.name}: {doubt.value}")
     return failed
 
 

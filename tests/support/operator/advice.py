@@ -1,19 +1,14 @@
 """Follow the product's advice word for word. Every command here is taken from its output."""
 
-import json
 import re
 from collections import Counter
+from functools import partial
 
+from tests.support.operator.audit import BEING_RETRIED
 from tests.support.operator.ledger import Failure
+from tests.support.operator.output import commands_in, json_lines
 
 _MOST_ROUNDS = 8
-_WORD = r"(?:'[^']*'|[^\s'`;,.]|\.(?=\S))+"
-_COMMAND = re.compile(rf"(?:: |[Rr]un `)((?:receiver|orbit) (?!consume)[a-z]{_WORD}(?: {_WORD})*)")
-"""A command follows a colon or "run". It ends with its sentence or clause."""
-
-
-def commands_in(text):
-    return _COMMAND.findall(text)
 
 
 def _command_for(problem):
@@ -24,9 +19,10 @@ def _command_for(problem):
 
 
 class Adviser:
-    def __init__(self, site, ledger):
+    def __init__(self, site, ledger, auditor):
         self._site = site
         self._ledger = ledger
+        self._auditor = auditor
         self._followed = Counter()
 
     def follow_once(self):
@@ -36,9 +32,12 @@ class Adviser:
             return []
         lines = status.output.splitlines()
         problems = [line for line in lines if line.startswith(("problem: ", "error: "))] or lines
-        if commands := [command for problem in problems if (command := _command_for(problem))]:
+        if advised := {command: problem for problem in problems if (command := _command_for(problem))}:
             # The first problem comes first, but one whose advice has not helped gives way.
-            self._follow(min(commands, key=self._followed.__getitem__))
+            command = min(advised, key=self._followed.__getitem__)
+            self._auditor.follow(advised[command], command, partial(self._follow, command))
+        if any(BEING_RETRIED in problem for problem in problems):
+            self._auditor.wait(self._let_time_pass)
         return problems
 
     def follow_to_the_end(self):
@@ -47,6 +46,7 @@ class Adviser:
         for _ in range(_MOST_ROUNDS):
             receiver = self._site.start_receiver()
             self._let_time_pass()
+            self._auditor.check_status(has_waited=True)
             problems = self.follow_once()
             if not problems and self._site.is_receiving:
                 return
@@ -90,9 +90,3 @@ class Adviser:
         for entry in json_lines(listed):
             result = self._ledger.results[int(entry["key"])]
             self.run(f"receiver quarantine {'discard' if result.rows else 'retry'} {entry['delivery_id']}")
-
-
-def json_lines(output):
-    """Return the objects that a command has printed, without its log."""
-    objects = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
-    return [found for found in objects if "level" not in found]

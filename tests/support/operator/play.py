@@ -7,8 +7,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.operator.advice import json_lines
+from tests.support.operator.counts import Counts
 from tests.support.operator.ledger import Failure, Ledger
+from tests.support.operator.output import json_lines
 from tests.support.operator.site import Site
 from tests.support.operator.steps import Operator
 
@@ -19,6 +20,9 @@ _ENDING = ("node new", "receiver new", "fix")
 class Outcome(NamedTuple):
     failures: list[Failure]
     excused: Counter
+    checked: Counter
+    """How often `status` and its advice were checked, by the kind of check."""
+    doubted: Counter
     rows: list[int]
     """How many rows each result has."""
     transcript: str
@@ -32,30 +36,38 @@ def parse(history):
 def play(installation, steps):
     """Return the outcome. The logs of the processes only stay if it has failures."""
     folder = Path(tempfile.mkdtemp(prefix="history-", dir=installation.folder))
-    ledger = Ledger()
+    ledger, counts = Ledger(), Counts()
     with installation.lend_databases() as databases, closing(Site(installation, databases, folder)) as site:
         try:
             site.start_node()
-            failures = list(_find_failures(site, ledger, steps))
+            failures = list(_find_failures(site, ledger, counts, steps))
         except (AssertionError, TimeoutError) as error:
             failures = [Failure("stuck", str(error))]
     if failures:
         site.transcript.append(f"\nthe logs are in {folder}")
     else:
         shutil.rmtree(folder)
-    return Outcome(failures, ledger.excused, [result.rows for result in ledger.results], "\n".join(site.transcript))
+    rows = [result.rows for result in ledger.results]
+    return Outcome(failures, ledger.excused, counts.checked, counts.doubted, rows, "\n".join(site.transcript))
 
 
-def _find_failures(site, ledger, steps):
-    operator = Operator(site, ledger)
-    for step in (*steps, *_ENDING):
+def _find_failures(site, ledger, counts, steps):
+    operator = Operator(site, ledger, counts)
+    for number, step in enumerate((*steps, *_ENDING), start=1):
         operator.take(step)
         if surplus := list(ledger.find_surplus()):  # at once, because a later restore could hide it
             yield from surplus
             return
+        if number <= len(steps):
+            operator.auditor.check_status(has_waited=step == "wait")
+        if operator.auditor.failures:
+            for kind, detail in operator.auditor.failures:
+                yield Failure(kind, f"after step {number} ({step}): {detail}")
+            return
     alarms = list(operator.adviser.follow_to_the_end())
     ledger.observe(site)
     yield from ledger.find_surplus()
+    yield from operator.auditor.failures
     yield from alarms
     if not alarms:
         yield from ledger.find_missing()

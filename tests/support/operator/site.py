@@ -39,6 +39,7 @@ class Site:
         self._shells = {name: Shell(version) for name, version in installation.versions.items()}
         self._rounds = folder / "rounds"
         self._rounds.touch()
+        self.switch("calls").touch()
 
     def close(self):
         for shell in self._shells.values():
@@ -50,6 +51,14 @@ class Site:
     def switch(self, name):
         """A file that the handler looks for."""
         return self._folder / name
+
+    def read_calls(self):
+        """Return each call of the handler: the result's number, its error or None, and whether a receiver made it."""
+        *lines, _unfinished = self.switch("calls").read_text().split("\n")
+        return [json.loads(line) for line in lines]
+
+    def break_handler(self, number, error="KeyError"):
+        self.switch(f"broken-{number}").write_text(error)
 
     def fix_handler(self):
         for switch in self._folder.glob("broken-*"):
@@ -126,6 +135,11 @@ class Site:
     def is_closed(self):
         budget = "SELECT attempt_budget FROM subscriptions WHERE subscription_id = %s"
         return self.orbit_database.column(budget, self.subscription_id) == [0]
+
+    @property
+    def is_enabled(self):
+        enabled = "SELECT enabled FROM subscriptions WHERE subscription_id = %s"
+        return self.orbit_database.column(enabled, self.subscription_id) == [1]
 
     @property
     def has_old_code(self):

@@ -8,6 +8,7 @@ import signal
 from datetime import UTC, datetime
 
 from tests.support.operator.advice import Adviser
+from tests.support.operator.audit import Auditor
 from tests.support.operator.ledger import Result
 
 _BEFORE_SUBSCRIBING = ("earlier", "backup early", "node", "receiver")
@@ -15,8 +16,10 @@ _BEFORE_SUBSCRIBING = ("earlier", "backup early", "node", "receiver")
 
 
 class Operator:
-    def __init__(self, site, ledger):
-        self.adviser = Adviser(site, ledger)
+    def __init__(self, site, ledger, counts):
+        self.auditor = Auditor(site, counts)
+        self.adviser = Adviser(site, ledger, self.auditor)
+        self._counts = counts
         self._site = site
         self._ledger = ledger
         self._has_subscribed = False
@@ -48,13 +51,18 @@ class Operator:
 
     def fail(self, application="shop"):
         """A result arrives for which the handler fails, until `fix`."""
-        self._site.switch(f"broken-{len(self._ledger.results)}").touch()
+        self._site.break_handler(len(self._ledger.results))
         self.arrive(application)
 
     def spoil(self, position):
         """The handler begins to fail for an existing result, which a replay may then meet."""
         if result := _choose(self._ledger.results, position):
-            self._site.switch(f"broken-{result.number}").touch()
+            self._site.break_handler(result.number)
+
+    def worsen(self, position):
+        """The handler begins to fail in another way for a result that it has refused."""
+        if result := self._choose_refused(position):
+            self._site.break_handler(result.number, "ValueError")
 
     def fix(self):
         self._site.fix_handler()
@@ -74,6 +82,9 @@ class Operator:
         if self._site.is_receiving and not self._site.has_old_code:
             self._ledger.note_time_to_report()
         self._site.end_delays()
+        self._site.settle()
+        if self._site.is_receiving and self._site.is_enabled:
+            self._counts.note_time_to_report()
 
     # Refused results
 
@@ -81,12 +92,16 @@ class Operator:
         """The way is `command`, `page` or `orbit`."""
         if result := self._choose_refused(position):
             if way == "page":
-                is_done = self._site.call("discard", result.delivery_id)
+                is_done = has_effect = self._site.call("discard", result.delivery_id)
             else:
                 command = "orbit sub discard" if way == "orbit" else "receiver quarantine discard"
-                is_done = self._site.run(f"{command} {result.delivery_id}").code == 0
+                code, output = self._site.run(f"{command} {result.delivery_id}")
+                is_done = code == 0
+                has_effect = is_done and "state=ACKED" not in output  # Orbit leaves that as it is, and says so
             if is_done:
                 self._ledger.note_discard(result, is_blind=way == "orbit" or self._site.has_old_code)
+            if has_effect:
+                self._counts.note_discard(result.number, is_only_in_orbit=way == "orbit")
 
     def retry(self, position, way=""):
         """The position can be `--all`. The way can be `page` or `--include-discarded`."""
@@ -134,6 +149,10 @@ class Operator:
     def stop(self):
         self._site.stop_receiver()
 
+    def restart(self):
+        self.stop()
+        self.start()
+
     def kill(self):
         self._site.stop_receiver(signal.SIGKILL)
 
@@ -163,7 +182,7 @@ class Operator:
 
     def backup(self, _when=""):
         """With `early`, it can be from before the first subscription."""
-        self._backups.append(self._site.database.back_up())
+        self._backups.append((self._site.database.back_up(), self._counts.snapshot()))
 
     def restore(self, position="0", way="stopped"):
         """Load a backup of the receiver's database, and replay.
@@ -172,8 +191,9 @@ class Operator:
         somebody also retries all refused results while the user's table is loaded, and the inbox is not. Nobody does
         that with the old release, in which it doubles rows, as `upgrades.md` warns.
         """
-        if (backup := _choose(self._backups, position)) is None:
+        if not self._backups:
             return
+        backup, snapshot = _choose(self._backups, position)
         was_receiving = self._site.is_receiving
         if way == "stopped":
             self._site.stop_receiver()
@@ -183,24 +203,27 @@ class Operator:
         if way == "meddling" and self._site.is_receiving and self._site.code["receiver"] != "old":
             self._site.run("receiver quarantine retry --all")
         self._site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
-        self._ledger.observe(self._site)
+        self._observe()
+        self._counts.note_restore(snapshot)
         self._site.run("receiver replay --missing")
         self._start_if(was_receiving)
 
     def backup_orbit(self):
-        self._orbit_backup = (self._site.orbit_database.back_up(), self._site.name, len(self._ledger.results))
+        backup = self._site.orbit_database.back_up()
+        self._orbit_backup = (backup, self._site.name, len(self._ledger.results), self._counts.snapshot())
 
     def restore_orbit(self):
         """Follow the manual, and repeat a rename that Orbit has forgotten."""
         if self._orbit_backup is None:
             return
-        backup, name, known = self._orbit_backup
+        backup, name, known, snapshot = self._orbit_backup
         was_receiving = self._stop_receiver()
         self._site.stop_node()
         self._site.orbit_database.load(backup)
         self._site.orbit_database.reset_counters()
         self._site.start_node()
         self._ledger.note_orbit_restored(known)
+        self._counts.note_orbit_restored(snapshot)
         if name != self._site.name:
             self._bind()
         self._site.run("receiver replay --missing")
@@ -250,7 +273,12 @@ class Operator:
 
     def _settle(self):
         self._site.settle()
+        self._observe()
+
+    def _observe(self):
         self._ledger.observe(self._site)
+        self._counts.observe(self._site)
+        self._counts.note_removed({result.number for result in self._ledger.results if not result.is_in_orbit})
 
     def _choose_refused(self, position):
         """The operator remembers each delivery that has ever failed."""

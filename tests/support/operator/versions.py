@@ -129,6 +129,7 @@ def _copy(source, folder):
     if Path(source).is_dir():
         for name in _PRODUCT:
             shutil.copytree(Path(source, name), folder / name)
+        shutil.copy(Path(source, "schema.sql"), folder)
     else:
         extract(source, folder)
         shutil.rmtree(folder / "tests")  # all versions get today's model
