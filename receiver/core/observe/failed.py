@@ -78,7 +78,7 @@ class FailedCounts:
             self._note_entry(entry, by_id.get(entry.delivery_id) or by_event.get(entry.event_id or ""))
 
     def _note_entry(self, entry: QuarantineEntry, delivery: DeliveryRecord | None) -> None:
-        if delivery is None or delivery.missed or delivery.state is DeliveryState.ACKED:
+        if delivery is None or delivery.missed or delivery.state is DeliveryState.ACKED or _is_held(delivery):
             self.by_cause[entry.cause] += 1
             self.only_quarantined[entry.cause] += 1
             self.due[entry.cause] += entry.is_retry_requested
@@ -108,6 +108,11 @@ def _has_failed(delivery: DeliveryRecord) -> bool:
     if delivery.state is DeliveryState.EXPIRED:
         return delivery.cause != DISCARDED
     return delivery.state in WAITING_STATES and bool(delivery.cause) and delivery.cause not in {RETRYING, DISCARDED}
+
+
+def _is_held(delivery: DeliveryRecord) -> bool:
+    """Whether Orbit keeps the delivery from receivers for some minutes, because a replay has made it."""
+    return delivery.state is DeliveryState.LEASED and not (delivery.cause or delivery.attempts)
 
 
 def _is_due(delivery: DeliveryRecord) -> bool:

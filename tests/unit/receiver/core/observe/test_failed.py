@@ -15,8 +15,9 @@ def entry(cause, delivery_id="d", *, is_retry_requested=False):
     return SimpleNamespace(delivery_id=delivery_id, event_id="e", cause=cause, is_retry_requested=is_retry_requested)
 
 
-def delivery(state, cause=UNSET, *, missed=UNSET):
-    return SimpleNamespace(delivery_id="d", event_id="e", state=DeliveryState(state), cause=cause, missed=missed)
+def delivery(state, cause=UNSET, *, missed=UNSET, attempts=1):
+    ids = {"delivery_id": "d", "event_id": "e"}
+    return SimpleNamespace(**ids, state=DeliveryState(state), cause=cause, missed=missed, attempts=attempts)
 
 
 def count(waiting, entries=(), deliveries=(), due=0):
@@ -39,6 +40,7 @@ CASES = {
         0,
     ),
     "from before the subscription": ({}, [entry(OLD)], [], {OLD: 1}, 1),
+    "held for a replay": ({}, [entry(OLD)], [delivery("LEASED", attempts=0)], {OLD: 1}, 1),
     "missed in a closing": ({}, [entry(OLD)], [delivery("DISCARDED", missed=True)], {OLD: 1}, 1),
     "discarded in Orbit": ({}, [entry(OLD)], [delivery("DISCARDED", OLD)], {}, 0),
     "has since asked for a retry": ({"retry": 1}, [entry(OLD)], [delivery("LEASED", "retry")], {}, 0),
