@@ -180,7 +180,8 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
         states = await quarantine.read_states(known_ids)
         if cause is not None and not known_ids and await quarantine.open_delivery_ids():
             print_stderr(
-                "Orbit has no failure with this cause; for events that a replay has refused, give the ids of deliveries"
+                "Orbit has no failure with this cause; `receiver status` has the causes. For events that a replay has"
+                " refused, give the ids of deliveries"
             )
     for delivery_id in ids_in_state(QuarantineState.STORED, states):
         print_stderr(f"the result of delivery {delivery_id} is already stored, and a discard does not undo that")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.explanations import meaning
@@ -89,16 +90,19 @@ def failed_results_problems(
         if cause not in being_retried:
             yield _cause_problem(backlog, cause, count, has_plain_handler, handler_keeps_failing=handler_keeps_failing)
     if being_retried:
-        yield _being_retried_problem(sum(failed.by_cause[cause] for cause in being_retried))
+        yield _being_retried_problem(Counter({cause: failed.by_cause[cause] for cause in being_retried}))
     if failed.unfinished_discards:
         yield _unfinished_discards_problem(failed.unfinished_discards, is_window_full=backlog.stopped)
 
 
-def _being_retried_problem(count: int) -> Problem:
+def _being_retried_problem(counts: Counter[str | None]) -> Problem:
+    """Results also become due by themselves, so this must not suggest that their causes are fixed."""
+    count, ((commonest, most),) = counts.total(), counts.most_common(1)
     return Problem(
         source="receiver",
         title="1 failed result is being retried" if count == 1 else f"{count:,} failed results are being retried",
-        advice="Wait for that. Each counts as failed until it is stored. Those that fail again are listed by cause.",
+        advice=f"If you have fixed their causes, just wait. Otherwise, they fail again. {most:,} of them last failed"
+        f" with “{commonest}”.",
         link="#refused",
         tasks="result",
     )
