@@ -5,8 +5,8 @@ A try gives each event a *verdict*, `Applied` or an exception, which `decide` tu
 A handler can get stuck, as on a row that a nightly job has locked. Its event is then *blocked*: when the lock's timeout
 ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
 rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
-interrupted as soon as they take unusually long, and they count as blocked too. So do those that arrive before any other
-transaction has ended well, because a receiver with a small capacity has left them in Orbit.
+interrupted as soon as they take unusually long, and they count as blocked too. So do those that arrive right
+afterwards, because a receiver with a small capacity has left them in Orbit.
 
 A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
 so that no event is blamed.
@@ -17,6 +17,7 @@ Times are those of the lease clock, except for a transaction's deadline, which i
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Callable
 from contextlib import aclosing
@@ -116,8 +117,8 @@ class InboxQueue:
         self._capacity = Capacity(self._transactions)
         self._low_priority: set[Entry] = set()
         """Only those that are leased from Orbit."""
-        self._is_blocked = False
-        """Whether the latest transaction was stuck, or was a short try that has failed."""
+        self._blocked_at = -math.inf
+        """When the latest transaction has ended, if it was stuck, or was a short try that has failed."""
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
@@ -156,7 +157,7 @@ class InboxQueue:
             entry.caller = caller
             entry.function = function_of(self._store.on_result, entry.event)
             entry.low_priority |= entry.function is None and not self.knows_task_type(entry.event)
-            entry.short_try = self._is_blocked and not entry.low_priority
+            entry.short_try = now - self._blocked_at < HORIZON_S and not entry.low_priority
             entry.schedule(now)
             if entry.low_priority and entry.epoch:
                 self._low_priority.add(entry)
@@ -282,7 +283,8 @@ class InboxQueue:
     ) -> None:
         was_stuck = error is not None and calls is not None and calls.was_stuck(error)
         if error is None or not batch[0].low_priority:
-            self._is_blocked = was_stuck or (error is not None and all(entry.short_try for entry in batch))
+            is_blocked = was_stuck or (error is not None and all(entry.short_try for entry in batch))
+            self._blocked_at = self.clock.now() if is_blocked else -math.inf
         if not was_stuck:  # that says nothing about the events behind it
             decided = batch if error is None else batch[:1]  # the rest of a failed batch is tried again
             self._capacity.note(len(decided), self._waiting.batches_of(decided), started_at, self.clock.now())

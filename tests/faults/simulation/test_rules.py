@@ -39,6 +39,11 @@ def test_short_tries_reach_the_results_that_a_small_capacity_has_left_in_orbit()
     assert longest_latency_s([Result(task, at=1) for task in range(100)], beside_locked=200) < 8
 
 
+def test_a_result_that_comes_long_after_a_hanging_one_gets_its_whole_time():
+    history = run([Result(0), Result(1, at=1, flaw=Flaw.CALL_HANGS), Result(2, at=15, extra_s=1)])
+    assert history.calls["t2v1"] == 1
+
+
 def test_a_short_try_allows_for_a_slow_function():
     results = [Result(0, SLOW), *(Result(task, SLOW, at=1) for task in range(1, 41))]
     assert longest_latency_s(results, beside_locked=8) < 6
