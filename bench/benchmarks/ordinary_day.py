@@ -41,11 +41,15 @@ RESULTS_PER_S: Final = 180
 """About half of what the plain inbox stores in the case "busy rows" of `shared_rows`."""
 ROUND_TRIP_S: Final = 0.001
 WALLETS: Final = "busy"
-HANDLERS: Final = {"busy rows": "credits:on_result", "execute_later": "credits:queued"}
+CASES: Final = {
+    "busy rows": {"RECEIVER_HANDLER": "bench.agents.credits:on_result"},
+    "batch size 1": {"RECEIVER_HANDLER": "bench.agents.credits:on_result", "RECEIVER_BATCH_SIZE": "1"},
+    "execute_later": {"RECEIVER_HANDLER": "bench.agents.credits:queued"},
+}
 
 
 def measure(run: Run) -> None:
-    """Compare with each handler. Its receiver is new, and runs through all of its rounds."""
+    """Compare in each case. Its receiver is new, and runs through all of its rounds."""
     run.uses("SQLAlchemy", version("SQLAlchemy"))
     with running_orbit(run) as orbit, running_proxy(orbit.sandbox.server) as proxy, ExitStack() as stack:
         stack.enter_context(orbit.counting("proxy", proxy.pid))
@@ -64,13 +68,12 @@ def measure(run: Run) -> None:
             return stack.enter_context(orbit.agent("plain_inbox", "SQLAlchemy", ORBIT_RECEIVER_DSN=dsn))
 
         plain = _Sampler(run, bank, "plain_inbox", partial(_plain_results, plain_inbox, feeder, unread))
-        for number, (name, handler) in enumerate(HANDLERS.items()):
+        for number, (name, own_settings) in enumerate(CASES.items()):
             if not run.wants(name):
                 continue
-            settings = {
+            settings = own_settings | {
                 "ORBIT_RECEIVER_DSN": dsn,
                 "RECEIVER_NAME": f"case-{number}",
-                "RECEIVER_HANDLER": f"bench.agents.{handler}",
                 WALLETS_VARIABLE: WALLETS,
             }
             proxy.call("delay", seconds=0)
