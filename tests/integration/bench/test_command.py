@@ -93,7 +93,7 @@ def test_backlog_passes_its_audit_also_if_a_receiver_is_killed_or_joins():
 def test_ordinary_day_passes_its_audit_in_each_case(tmp_path: Path) -> None:
     lines = bench("ordinary_day", f"--results={tmp_path}")
     times = [line for line in lines if line["unit"] == "p99 ms to commit"]
-    assert [line["case"] for line in times] == list(ordinary_day.HANDLERS)
+    assert [line["case"] for line in times] == list(ordinary_day.CASES)
     assert all(line["subject"] > 0 and line["reference"] > 0 for line in times)
     assert "inbox's CPU ms" in table(read(tmp_path)["ordinary_day"])
 
