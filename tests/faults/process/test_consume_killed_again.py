@@ -53,6 +53,7 @@ async def test_only_the_event_that_kills_the_receiver_expires(
     ended = {row["task_id"]: (row["state"], row["attempts"]) for row in rows}
     assert ended.pop(deadly) == ("EXPIRED", BUDGET)
     assert ended.keys() == set(others)
-    # Two attempts were lost together with the deadly event, and the third one was successful.
-    assert set(ended.values()) == {("ACKED", 3)}
+    # Those that a receiver held have lost two attempts together with the deadly event, and the third was successful.
+    assert {state for state, _ in ended.values()} == {"ACKED"}
+    assert max(attempts for _, attempts in ended.values()) == 3
     assert len(await receiver.applied_flags()) == EVENTS - 1

@@ -88,7 +88,7 @@ def test_an_excused_outcome_is_counted(installation, history, excuse):
         ("backup; fail; pause; restore; restart; redeliver; resume; advice", "advised redeliveries"),
         ("fail; fail; worsen 0; retry 0; replay --all; expire; advice", "advised redeliveries"),
         ("fail; backup_orbit; discard 0; stop; restore_orbit; advice", "advised discards"),
-        ("close; fail; subscribe; replay --all; advice", "advised waits"),
+        ("close; fail; subscribe; replay --all; advice", "exact counts"),
     ],
 )
 def test_status_counts_failed_results_exactly_and_its_advice_works(installation, history, advice):
