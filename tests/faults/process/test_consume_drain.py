@@ -28,11 +28,12 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Api, Node
 
 HANDLERS = MAX_TRANSACTIONS
-WAITING = 16
+WAITING = HANDLERS
+"""A receiver that has stored nothing yet holds one more result for each transaction."""
 
 
 @pytest.mark.long
-async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
+async def test_sigterm_with_every_handler_busy_and_deliveries_waiting(
     tmp_path: Path, receiver: ReceiverDatabase, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api, window=HANDLERS + WAITING)
