@@ -24,6 +24,7 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
 from orbit.sdk import (
     DeliveryState,
+    ErrorCode,
     HTTPError,
     OrbitClient,
     OrbitError,
@@ -41,6 +42,7 @@ from receiver.core.command.inspection import (
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
 from receiver.core.fatal_errors import explain_error
 from receiver.core.inbox.outcome import Outcome
+from receiver.core.observe.failed import is_left_to_quarantine
 from receiver.core.quarantine.failure import NOT_KEPT, Failure
 from receiver.core.quarantine.refusal import DISCARDED, differing_members
 from receiver.core.quarantine.rows import Quarantine
@@ -49,7 +51,12 @@ from receiver.core.records.body import BodyState, classify_body
 from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
 from receiver.core.repair import redelivery, reports, results
 from receiver.core.repair.discards import discard_events
-from receiver.core.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
+from receiver.core.restore.deliveries import (
+    fetch_events,
+    find_deliveries,
+    list_deliveries_in_state,
+    list_tried_deliveries,
+)
 from receiver.core.settings import load_consume_settings, load_settings
 from receiver.core.setup.startup import check_essentials
 
@@ -130,6 +137,7 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
         open_ids = await if_migrated(quarantine.open_delivery_ids()) or set()
         tried = await list_tried_deliveries(client, settings.subscription_id)
         if left_ids := open_ids - {delivery.delivery_id for delivery in tried}:
+            left_ids -= await _find_still_sent(client, settings.subscription_id, left_ids)
             left_ids &= await quarantine.open_delivery_ids()
         last_causes = await _read_last_causes(quarantine)
         chosen = [
@@ -147,6 +155,17 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
     if cause is not None and not (waiting or granted):
         print_stderr("no result with this cause waits for another attempt; `receiver status` has the causes")
     write_lines(f"waiting={waiting} expired={granted}")
+
+
+async def _find_still_sent(client: OrbitClient, subscription_id: str, delivery_ids: Collection[str]) -> set[str]:
+    """Ask by id, because a delivery that is being retried can slip between the lists by state."""
+    try:
+        deliveries = await find_deliveries(client, subscription_id, sorted(delivery_ids))
+    except HTTPError as error:
+        if error.code != ErrorCode.INVALID_ARGUMENT:  # a node before 0.4.0 cannot search by id
+            raise
+        return set()
+    return {delivery.delivery_id for delivery in deliveries if not is_left_to_quarantine(delivery)}
 
 
 @with_settings(load_settings)

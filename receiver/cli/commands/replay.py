@@ -95,7 +95,11 @@ def replay(
             EXIT_FAILURE,
         )
     if task_id is not None and not counts.listed:
-        fail(f"Orbit has no result of task {task_id} for this subscription and credential", EXIT_FAILURE)
+        fail(
+            f"Orbit has no result of task {task_id} for this subscription and credential, or only a discarded one,"
+            " which no replay stores; for those, see: receiver quarantine list --all",
+            EXIT_FAILURE,
+        )
 
 
 async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], *, dry_run: bool) -> ReplayCounts:

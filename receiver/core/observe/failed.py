@@ -78,7 +78,7 @@ class FailedCounts:
             self._note_entry(entry, by_id.get(entry.delivery_id) or by_event.get(entry.event_id or ""))
 
     def _note_entry(self, entry: QuarantineEntry, delivery: DeliveryRecord | None) -> None:
-        if delivery is None or delivery.missed or delivery.state is DeliveryState.ACKED or _is_held(delivery):
+        if delivery is None or is_left_to_quarantine(delivery):
             self.by_cause[entry.cause] += 1
             self.only_quarantined[entry.cause] += 1
             self.due[entry.cause] += entry.is_retry_requested
@@ -101,6 +101,11 @@ class FailedCounts:
             self.by_cause -= Counter([cause])
             self.expired -= Counter({cause: delivery.state is DeliveryState.EXPIRED})
             self.due -= Counter({cause: _is_due(delivery)})
+
+
+def is_left_to_quarantine(delivery: DeliveryRecord) -> bool:
+    """Whether Orbit does not send the result of an open entry again, although no operator has discarded it."""
+    return bool(delivery.missed) or delivery.state is DeliveryState.ACKED or _is_held(delivery)
 
 
 def _has_failed(delivery: DeliveryRecord) -> bool:

@@ -32,6 +32,8 @@ Failed events that still wait are tried periodically (see `receiver.core.consume
 restarts this time. So it runs out when they are gone.
 """
 
+_OTHERS_MAY_FAIL: Final = "it has stored an event, but others may still fail; see: receiver status"
+
 _log: Final = get_logger("receiver.observe.tally")  # users' filters know this name
 
 
@@ -160,5 +162,6 @@ class Tally:
             if applied.applied:
                 self.last_applied_at = now
                 if self._failures_in_a_row >= FAILURE_THRESHOLD:
-                    _log.info("handler works again")
+                    # This too overstates it, as only one event is known to have succeeded.
+                    _log.info("handler works again", todo=_OTHERS_MAY_FAIL)
                 self._failures_in_a_row = 0

@@ -93,3 +93,12 @@ async def test_a_result_that_a_handler_has_refused_is_not_stored_without_one(his
     await history.refuse(event, (await history.delivery_of(event))["delivery_id"])
     assert (await history.run("quarantine retry --all")).code != 0
     assert await history.viewed() == set()
+
+
+@pytest.mark.parametrize(("state", "needs_retry"), [("PENDING", False), ("ACKED", True)])
+async def test_redeliver_only_advises_a_retry_of_what_orbit_does_not_send(history, state, needs_retry):
+    """Neither delivery is in the lists of tried ones, like one that changes its state while they are read."""
+    event = await history.result(state)
+    await history.refuse(event, (await history.delivery_of(event))["delivery_id"])
+    said = (await history.run("quarantine redeliver")).said
+    assert any("quarantine retry --all" in line for line in said) == needs_retry
