@@ -197,6 +197,8 @@ class HandlerCalls:
         self._undoable = False
         self.current: Sequence[Event] = ()
         self.took_s = 0.0
+        self.has_only_queued = False
+        """Whether the calls have sent no statement themselves, but queued some."""
         self.spans: list[Span] = []
         """The work that has succeeded."""
         self.durations: list[tuple[Event, float]] = []
@@ -312,6 +314,7 @@ class HandlerCalls:
 
     async def _flush(self, statements: Statements) -> None:
         started_at, events = self._now(), statements.queued_events
+        self.has_only_queued = statements.first_sent_at is None
         await statements.flush()
         self.spans.append(Span(events, self._now() - started_at, is_shared=True))
 

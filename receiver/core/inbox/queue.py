@@ -212,8 +212,11 @@ class InboxQueue:
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Unless `overdue`, a small batch waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), self.clock.now()
+        turn_in_s = 0.0
         while self._waiting and not self._closed and len(self._running) < self._transactions:
             if self._running and not overdue and not self._waiting.has_enough_for_batch():
+                break
+            if turn_in_s := self._waiting.seconds_until_turn(self._running.values(), now):
                 break
             if not (batch := self._waiting.take_batch(self._running.values(), now)):
                 break
@@ -224,7 +227,7 @@ class InboxQueue:
             self._running[task] = batch
             self.tally.count(len(batch))
         if self._waiting and self._timer is None:
-            self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
+            self._timer = loop.call_later(turn_in_s or LIMITS.patience_s, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
@@ -295,7 +298,7 @@ class InboxQueue:
             rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in batch]
             log_each(_LOGGER, "warning", "commit unconfirmed", rows)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK and calls is not None:
-            self._shrink_batches(batch)
+            self._on_deadlock(batch)
         suspects = set() if calls is None else {event.event_id for event in calls.current}
         waiting_task_ids = {entry.event.task_id for entry in self._waiting}
         if calls is not None and calls.was_stuck(error):
@@ -315,7 +318,9 @@ class InboxQueue:
         self._decide(batch, results)
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
 
-    def _shrink_batches(self, victim: list[Entry]) -> None:
+    def _on_deadlock(self, victim: list[Entry]) -> None:
+        if self._waiting.begin_turns(victim):
+            return
         before = self._sizer.deadlock_limit.events
         self._sizer.deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
         if (after := self._sizer.deadlock_limit.events) < before:

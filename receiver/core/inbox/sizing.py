@@ -78,6 +78,7 @@ class _Cost:
     base_s: float = 0.0
     overruns_left: int = 1
     singles_left: int = 0
+    only_queues: bool = False
     each_s: float = 0.0
     """The time of the latest transaction's calls and statements, divided by its events."""
 
@@ -143,11 +144,17 @@ class BatchSizer:
 
     def __init__(self, largest: int) -> None:
         self.deadlock_limit = DeadlockLimit(largest)
+        self.commits = 0
+        """The transactions in which the handler has run."""
         self._by_type: defaultdict[str | None, _Cost] = defaultdict(_Cost)
 
     def largest_batch(self, event: Event) -> int:
         """Return how many events like this one, which has a function, make a full batch."""
         return min(self.deadlock_limit.events, self._cost_of(event).largest_batch)
+
+    def only_queues(self, event: Event) -> bool:
+        """Whether the latest transaction with such an event has queued all its statements."""
+        return self._cost_of(event).only_queues
 
     def short_try_s(self, event: Event) -> float:
         """Return the time after which the call for an event is unusually long."""
@@ -156,8 +163,9 @@ class BatchSizer:
 
     def update(self, calls: HandlerCalls, error: Exception | None) -> None:
         if error is None and calls.spans:
-            self._note(calls.spans)
+            self._note(calls.spans, has_only_queued=calls.has_only_queued)
             self.deadlock_limit.note_commit()
+            self.commits += 1
         for name in self._by_type.keys() & {event.handler for event in calls.current}:
             if calls.has_reached_batch_limit:
                 self._by_type[name].note_interruption(len(calls.current))
@@ -167,7 +175,7 @@ class BatchSizer:
     def _cost_of(self, event: Event) -> _Cost:
         return self._by_type.get(event.handler, _UNMEASURED)
 
-    def _note(self, spans: Sequence[Span]) -> None:
+    def _note(self, spans: Sequence[Span], *, has_only_queued: bool) -> None:
         if len(self._by_type) > _MAX_TYPES:
             self._by_type.clear()
         spans_by_type: defaultdict[str | None, list[tuple[Span, int]]] = defaultdict(list)
@@ -177,3 +185,4 @@ class BatchSizer:
         types = {event.event_id: event.handler for span in spans for event in span.events}
         for name, events in Counter(types.values()).items():
             self._by_type[name].note(events, spans_by_type[name], is_only_type=len(spans_by_type) == 1)
+            self._by_type[name].only_queues = has_only_queued

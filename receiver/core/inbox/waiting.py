@@ -9,6 +9,9 @@ The rules for batches are:
    succeed and no other event waits, as after a fix.
 4. After a deadlock, all batches are smaller, and grow slowly; see `sizing`.
 5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
+6. For COMMITS_TO_DOUBLE commits after a deadlock, batches of queued writes take turns: a further one only begins once
+   the newest transaction has run for `patience_s`. They share rows, so side by side they would mostly wait for each
+   other, and a request of the application for all of them. Rule 4 only applies to them if turns have not helped.
 """
 
 from __future__ import annotations
@@ -18,9 +21,10 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.group_commit import BatchLimits
 from receiver.core.inbox.decision import LARGEST_BATCH
+from receiver.core.inbox.sizing import COMMITS_TO_DOUBLE
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Sequence
 
     from receiver.core.inbox.decision import Conditions
     from receiver.core.inbox.entry import Entry
@@ -44,6 +48,7 @@ class WaitingEntries:
         self._in_order = in_order
         self._entries: deque[Entry] = deque()
         self._do_retries_succeed: bool | None = None
+        self._turns_until = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -82,6 +87,30 @@ class WaitingEntries:
         taken = [entry for entry in self._entries if entry in chosen]
         self._entries = deque(entry for entry in self._entries if entry not in chosen)
         return taken
+
+    def seconds_until_turn(self, running: Collection[list[Entry]], now: float) -> float:
+        """Return for how long rule 6 holds back the next batch. It only does if all waiting calls take turns."""
+        left_s = max((batch[0].sent_at + LIMITS.patience_s - now for batch in running), default=0.0)
+        is_held_back = left_s > 0 and self._sizer.commits < self._turns_until and self._all_take_turns(self._entries)
+        return left_s if is_held_back else 0.0
+
+    def begin_turns(self, victim: Sequence[Entry]) -> bool:
+        """Apply rule 6 after a deadlock. Return whether that is a new remedy for this batch, or rule 4 is needed."""
+        were_on = self._sizer.commits < self._turns_until
+        self._turns_until = self._sizer.commits + COMMITS_TO_DOUBLE
+        return not were_on and self._all_take_turns(victim)
+
+    def _all_take_turns(self, entries: Iterable[Entry]) -> bool:
+        with_call = [entry for entry in entries if entry.function is not None]
+        return bool(with_call) and all(map(self._takes_turns, with_call))
+
+    def _takes_turns(self, entry: Entry) -> bool:
+        """Single events, and batches that the user has limited, cannot make up for lost concurrency by growing.
+
+        A short try is there to get past many blocked events quickly.
+        """
+        can_grow = 1 < self._full_batch(entry) < self._batch_size
+        return self._sizer.only_queues(entry.event) and can_grow and not entry.short_try
 
     def batches_of(self, entries: Sequence[Entry]) -> float:
         """Return how many batches these entries would fill now."""
@@ -144,7 +173,7 @@ class WaitingEntries:
                     skipped.append(entry)
                     break
                 max_entries = min(max_entries, entry.largest_batch)
-                entry.sent = True
+                entry.sent, entry.sent_at = True, now
                 batch.append(entry)
             else:
                 skipped.append(entry)

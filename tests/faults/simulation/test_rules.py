@@ -143,6 +143,27 @@ def test_a_run_of_duplicates_is_not_inserted_first():
     assert 0 < history.trace_text().count("DuplicateKey") <= history.scenario.transactions
 
 
+def test_batches_of_queued_writes_take_turns_after_a_deadlock_and_stay_large():
+    function = Function("queueing", Style.QUEUEING, statement_s=0.0002)
+    rows = [int(1000 ** Random(task).random()) for task in range(3000)]
+    history = run([Result(task, function, rows=[row]) for task, row in enumerate(rows)], round_trip_s=0.02)
+    assert 0 < history.deadlocks < 3
+    assert history.rate > 700
+
+
+def test_queued_writes_of_several_receivers_get_smaller_batches_because_turns_do_not_help():
+    function = Function("queueing", Style.QUEUEING, statement_s=0.0002)
+    results = [Result(task, function, rows=[Random(task).randrange(20)]) for task in range(2000)]
+    assert 0 < simulate(Scenario(results, receivers=3)).deadlocks < 30
+
+
+def test_turns_end_if_no_further_deadlock_follows():
+    function = Function("slow insert", Style.QUEUEING, call_s=0, statement_s=0.01)
+    results = [Result(task, function) for task in range(3000)]
+    after_deadlock = run(results, [Fault(Trouble.DEADLOCK, at=1, lasts_s=0.01)])
+    assert after_deadlock.rate > 0.5 * run(results).rate
+
+
 def test_a_blocked_batch_hardly_holds_up_queued_writes():
     earlier = [Result(1000 + task, QUEUEING) for task in range(20)]
     later = [Result(task, QUEUEING, at=1.01) for task in range(1, 101)]
