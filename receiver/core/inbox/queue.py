@@ -335,8 +335,10 @@ class InboxQueue:
     def _hand_back_surplus(self) -> None:
         """After a slowdown, let other receivers have what cannot begin soon."""
         held = len(self._waiting) + sum(map(len, self._running.values()))
-        if (surplus := held - len(self._low_priority) - self._capacity.deliveries) > 0:
-            self._give_up_waiting(self._waiting.take_surplus(surplus, waiting_since=self.clock.now() - HORIZON_S))
+        waiting_since, low = self.clock.now() - HORIZON_S, len(self._low_priority)
+        for low_priority, count in ((False, held - low), (True, low)):
+            if (surplus := count - self._capacity.deliveries) > 0:
+                self._give_up_waiting(self._waiting.take_surplus(surplus, waiting_since, low_priority=low_priority))
 
     def _give_up_waiting(self, entries: list[Entry]) -> None:
         if entries:

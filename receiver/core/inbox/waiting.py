@@ -68,15 +68,13 @@ class WaitingEntries:
         late = {entry for entry in self._entries if conditions.now > entry.start_by or conditions.forbid_retry(entry)}
         return self._take(late)
 
-    def take_surplus(self, count: int, waiting_since: float) -> list[Entry]:
-        """Take up to so many of the newest deliveries that have waited since that time, and were never tried.
-
-        Those with a low priority stay, because they take no room from the others.
-        """
+    def take_surplus(self, count: int, waiting_since: float, *, low_priority: bool) -> list[Entry]:
+        """Take up to so many of the newest deliveries of one priority that have waited since that time, untried."""
         surplus: list[Entry] = []
         staying_task_ids: set[str] = set()  # a later event of a task must not overtake one that goes back to Orbit
         for entry in reversed(self._entries):
-            may_leave = entry.epoch and not (entry.low_priority or entry.started) and entry.not_before <= waiting_since
+            is_idle = not entry.started and entry.not_before <= waiting_since
+            may_leave = entry.epoch and entry.low_priority == low_priority and is_idle
             if may_leave and len(surplus) < count and entry.event.task_id not in staying_task_ids:
                 surplus.append(entry)
             else:

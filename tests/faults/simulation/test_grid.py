@@ -28,7 +28,7 @@ def test_a_day_of_duplicates_stays_within_its_bounds(day):
 def marks_of_fleet(day):
     if (day.call_s, day.receivers, day.delivery_s) == (1, 4, 0.2):
         return ()
-    return pytest.mark.medium if day.call_s == 3 and day.receivers in {1, 8} else pytest.mark.long
+    return pytest.mark.medium if day.call_s == 3 and day.receivers in {1, 2, 8} else pytest.mark.long
 
 
 @pytest.mark.parametrize("day", [pytest.param(day, id=str(day), marks=marks_of_fleet(day)) for day in FLEET_DAYS])
