@@ -82,7 +82,9 @@ async def test_a_chord_whose_inner_chord_was_given_up_is_named_with_a_command_th
     async with desk.working():
         found = await eventually(lambda: status(desk), lambda found: len(found.get("warnings", ())) == 2)
         await follow(found["warnings"][1])
-        found = await eventually(lambda: status(desk), lambda found: found.get("notes") and "warnings" not in found)
+        await eventually(lambda: status(desk), lambda found: found.get("notes") and "warnings" not in found)
+        # That report may have read its verdict before the change, because its queries run side by side.
+        found = await status(desk)
         assert found["verdict"] != WORKS
         await follow(found["notes"][0])
         await eventually(lambda: status(desk), lambda found: found.get("verdict") == WORKS)
