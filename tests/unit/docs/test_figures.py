@@ -11,7 +11,7 @@ from tests.support.contract.pages import Page
 
 FILES = read(RESULTS)
 HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
-BEST, WORST = "batch function with an upsert", "one row"
+BEST, WORST = "execute_later, 20 ms away", "one row"
 CASES = ["unshared rows", BEST, WORST]
 """The cases of `shared_rows`, in the order of the table."""
 
