@@ -21,6 +21,7 @@ class Doubt(Enum):
     DIED = "a process has died in the middle of a try, perhaps before it could report the outcome"
     OLD_CODE = "a restore has left only Orbit's record of a failure, which the old release cannot count or keep"
     CLOSED_BY_OLD_NODE = "the old node has closed the subscription, which then looks like a discard of each result"
+    REPLACED = "only Orbit knows of a discard, in a closed subscription that the old release has replaced"
     DISCARD_REMOVED = "Orbit has removed a result after `orbit sub discard`, before a receiver has seen that discard"
     PRUNED = "a restored Orbit may send a pruned result again, which is refused as invalid before the handler sees it"
     OLD_STATUS = "`status` is the old release's, which has another rule"
@@ -38,6 +39,8 @@ class Trouble:
     is_discarded: bool = False
     is_discard_unseen: bool = False
     """Whether only Orbit can know of the discard."""
+    may_database_lack_discard: bool = False
+    """The same, but a running receiver does not end this, because it does not look into a replaced subscription."""
     is_in_database: bool = False
     """Whether the receiver's database can know of the failure."""
     is_in_orbit: bool = False
@@ -90,6 +93,8 @@ class Counts:
                 self._troubles[number].allow(before.possible - {None}, Doubt.DIED)
         self._stored = stored
         for trouble in self._troubles.values():
+            if trouble.may_database_lack_discard and site.has_replaced_subscription:
+                trouble.allow({trouble.cause, *trouble.receivers_causes}, Doubt.REPLACED)
             if trouble.is_in_orbit and site.is_closed:
                 if site.code["node"] == "old":
                     trouble.allow([None], Doubt.CLOSED_BY_OLD_NODE)
@@ -101,6 +106,7 @@ class Counts:
         if number not in self._stored:
             trouble = self._troubles[number]
             trouble.is_discard_unseen = is_only_in_orbit and (trouble.is_discard_unseen or not trouble.is_discarded)
+            trouble.may_database_lack_discard = trouble.is_discard_unseen
             trouble.is_discarded = True
             trouble.doubts.clear()
 
@@ -126,6 +132,9 @@ class Counts:
         for number, trouble in self._troubles.items():
             then = snapshot[number]
             trouble.is_in_database = then.is_in_database and then.expected is not None
+            trouble.may_database_lack_discard = trouble.is_discarded and (
+                then.may_database_lack_discard or not then.is_discarded
+            )
             if trouble.is_in_orbit and trouble.is_discarded:
                 continue
             trouble.allow(then.possible - {None}, Doubt.RESTORED)

@@ -142,6 +142,10 @@ class Site:
         return self.orbit_database.column(enabled, self.subscription_id) == [1]
 
     @property
+    def has_replaced_subscription(self):
+        return self.orbit_database.column("SELECT COUNT(*) FROM subscriptions") != [1]
+
+    @property
     def has_old_code(self):
         return "old" in self.code.values()
 
