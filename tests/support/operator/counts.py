@@ -22,7 +22,7 @@ class Doubt(Enum):
     OLD_CODE = "a restore has left only Orbit's record of a failure, which the old release cannot count or keep"
     CLOSED_BY_OLD_NODE = "the old node has closed the subscription, which then looks like a discard of each result"
     REPLACED = "only Orbit knows of a discard, in a closed subscription that the old release has replaced"
-    DISCARD_REMOVED = "Orbit has removed a result after `orbit sub discard`, before a receiver has seen that discard"
+    DISCARD_REMOVED = "Orbit has removed a result before a receiver has seen the discard that only Orbit had"
     PRUNED = "a restored Orbit may send a pruned result again, which is refused as invalid before the handler sees it"
     OLD_STATUS = "`status` is the old release's, which has another rule"
     NOT_RECEIVING = "no receiver runs, or the subscription is paused, so the advice cannot have its effect yet"
@@ -135,6 +135,9 @@ class Counts:
             trouble.may_database_lack_discard = trouble.is_discarded and (
                 then.may_database_lack_discard or not then.is_discarded
             )
+            trouble.is_discard_unseen |= trouble.may_database_lack_discard and then.is_in_database
+            if number in self._ever_removed and then.is_in_database:
+                trouble.allow([then.cause], Doubt.DISCARD_REMOVED)
             if trouble.is_in_orbit and trouble.is_discarded:
                 continue
             trouble.allow(then.possible - {None}, Doubt.RESTORED)

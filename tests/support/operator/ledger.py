@@ -51,7 +51,7 @@ class Result:
     is_forgotten: bool = False
     was_discarded: bool = False
     was_missed: bool = False
-    """Whether it has had no row while the subscription was closed."""
+    """Whether it has had no row, or no acknowledgement, while the subscription was closed."""
     why_untold: Excuse | None = None
     """Why Orbit cannot know yet that the database should have it."""
     is_retry_unmarked: bool = False
@@ -87,7 +87,7 @@ class Ledger:
             had_row, result.rows = result.rows, rows[result.number]
             result.is_in_orbit = result.event_id in in_orbit
             result.delivery_id = refused.get(result.event_id, result.delivery_id)
-            result.was_missed |= is_closed and not result.rows
+            result.was_missed |= is_closed and not (result.rows and result.event_id in acknowledged)
             if result.rows:
                 result.excuses.clear()
             is_retried = result.was_discarded and result.rows and not had_row
