@@ -53,6 +53,8 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         await eventually(lambda: desk.listed(cause="held"), lambda ids: sorted(ids) == ["b", "callback"])
         await eventually(lambda: desk.listed(state=DisplayState.SUCCEEDED), lambda ids: sorted(ids) == ["good"])
         await eventually(lambda: desk.task("final"), lambda one: not one.status.is_urgent)
+        # The quarantine is written in the background. A list that is read at that moment can miss the task.
+        await eventually(lambda: desk.task("body"), lambda one: one.facts.refusal is not None)
         assert {state.value: sorted(await desk.listed(state=state, limit=2)) for state in DisplayState} == {
             "scheduled": ["later"],
             "waiting": ["b", "callback", "letter"],
