@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import random
 import signal
@@ -119,17 +120,23 @@ async def freeze_connections(world: EmbeddedWorld, planned: Planned) -> None:
 
 
 async def at_commits(make: Callable[[Planned], Fault], world: EmbeddedWorld, planned: Planned) -> None:
-    """A worker and its node share a proxy. Repeat a fault until it has left the COMMIT of a result in doubt."""
-    member = _member(world, planned)
+    """A worker and its node share a proxy. Repeat a fault until it has left the COMMIT of a result in doubt.
 
-    def in_doubt() -> int:
-        return sum(line["message"] == UNCONFIRMED and "event_id" in line for line in member.log())
-
-    before = in_doubt()
+    The workers take turns, because under this light load, the one that sends the outbox stores nearly all results.
+    """
     async with asyncio.timeout(FIRE_S):
-        while in_doubt() == before:
-            await faults.at_commit(partial(_at_any_of_the_next, make), world, planned)
+        for target in itertools.count(planned.target):
+            aimed = planned._replace(target=target)
+            member = _member(world, aimed)
+            before = _results_in_doubt(member)
+            await faults.at_commit(partial(_at_any_of_the_next, make), world, aimed)
             await asyncio.sleep(BETWEEN_COMMITS_S)
+            if _results_in_doubt(member) > before:
+                return
+
+
+def _results_in_doubt(member: Member) -> int:
+    return sum(line["message"] == UNCONFIRMED and "event_id" in line for line in member.log())
 
 
 def _at_any_of_the_next(make: Callable[[Planned], Fault], planned: Planned) -> Fault:
