@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import os
 import random
 import signal
@@ -124,19 +123,17 @@ async def at_commits(make: Callable[[Planned], Fault], world: EmbeddedWorld, pla
 
     The workers take turns, because under this light load, the one that sends the outbox stores nearly all results.
     """
+    before = _results_in_doubt(world)
     async with asyncio.timeout(FIRE_S):
-        for target in itertools.count(planned.target):
-            aimed = planned._replace(target=target)
-            member = _member(world, aimed)
-            before = _results_in_doubt(member)
-            await faults.at_commit(partial(_at_any_of_the_next, make), world, aimed)
+        while _results_in_doubt(world) == before:
+            await faults.at_commit(partial(_at_any_of_the_next, make), world, planned)
             await asyncio.sleep(BETWEEN_COMMITS_S)
-            if _results_in_doubt(member) > before:
-                return
+            planned = planned._replace(target=planned.target + 1)
 
 
-def _results_in_doubt(member: Member) -> int:
-    return sum(line["message"] == UNCONFIRMED and "event_id" in line for line in member.log())
+def _results_in_doubt(world: EmbeddedWorld) -> int:
+    lines = (line for member in world.members for line in member.log())
+    return sum(line["message"] == UNCONFIRMED and "event_id" in line for line in lines)
 
 
 def _at_any_of_the_next(make: Callable[[Planned], Fault], planned: Planned) -> Fault:
