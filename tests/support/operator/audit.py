@@ -10,7 +10,6 @@ from tests.support.operator.output import commands_in, json_lines
 
 BEING_RETRIED = "being retried"
 _UNFINISHED_DISCARD = "that a person has discarded"
-_STORED = "SELECT result FROM bookings"
 _DEADLINE_S = 30.0
 """For a running receiver, which writes to its quarantine in the background."""
 
@@ -77,7 +76,7 @@ class Auditor:
             self._counts.checked["advised redeliveries"] += 1
             promised = int(re.search(r"(\d+) results? cannot be stored", problem)[1])
             # A result that a killed replay has stored only needs its acknowledgement, and no call.
-            tried = failing & {*self._counts.calls[calls_before:], *self._site.database.column(_STORED)}
+            tried = failing & {*self._counts.calls[calls_before:], *self._site.read_rows()}
             if len(tried) < promised:
                 detail = f"of the results {sorted(failing)}, it has tried {sorted(tried)}: {problem}"
                 self.failures.append(Failure("the advised redelivery leaves results out", detail))

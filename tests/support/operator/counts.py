@@ -86,7 +86,7 @@ class Counts:
             self.calls.append(number)
             if cause is not None:
                 self._note_failure(self._troubles[number], cause, is_receiver=is_receiver, has_died=has_died)
-        stored = set(site.database.column("SELECT result FROM bookings"))
+        stored = set(site.read_rows())
         for number in self._troubles.keys() & (stored - self._stored):
             before, self._troubles[number] = self._troubles[number], Trouble()
             if has_died:

@@ -70,7 +70,7 @@ class Ledger:
 
     def observe(self, site):
         """Note what both databases have now."""
-        rows = Counter(site.database.column("SELECT result FROM bookings"))
+        rows = Counter(site.read_rows())
         in_orbit = set(site.orbit_database.column("SELECT event_id FROM events"))
         refused = dict(site.database.sql("SELECT event_id, delivery_id FROM receiver_quarantine ORDER BY last_seen_at"))
         refused |= site.orbit_database.sql(

@@ -57,6 +57,10 @@ class Site:
         *lines, _unfinished = self.switch("calls").read_text().split("\n")
         return [json.loads(line) for line in lines]
 
+    def read_rows(self):
+        """Return the result's number for each row that the handler has written."""
+        return self.database.column("SELECT result FROM bookings")
+
     def break_handler(self, number, error="KeyError"):
         self.switch(f"broken-{number}").write_text(error)
 
