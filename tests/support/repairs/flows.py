@@ -113,7 +113,11 @@ class Flows:
     def finish(self):
         """Wait until nothing is on its way. The keys are the same in any order here, so a person retries all."""
         while True:
-            wait_until(self._is_quiet, "the flows to come to rest", deadline_s=DEADLINE_S)
+            try:
+                wait_until(self._is_quiet, "the flows to come to rest", deadline_s=DEADLINE_S)
+            except AssertionError as error:
+                error.add_note(self.scene.run("status").output)
+                raise
             if not self.scene.outbox("refused"):
                 return
             assert self.scene.run("status").exit_code == 1, "status does not name the tasks that wait for a person"
