@@ -38,6 +38,7 @@ RELEASES = {
     "7c9d5861": Stores(platform="0047", receiver=14, window=1000),
     "acdf19e7": Stores(platform="0047", receiver=15, window=1000),
     "da2939c4": Stores(platform="0047", receiver=15, window=1000),
+    "57f6a9e3": Stores(platform="0048", receiver=15, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_APP = "5107209d"
