@@ -93,6 +93,19 @@ def variables(given: Mapping[str, str], dsn: object = None, *, stores_results: b
     return added
 
 
+def has_user_code(handler: Any) -> bool:
+    """Whether a handler runs code of the user in a result's transaction. An ordinary task runs outside of it."""
+    from receiver.core.handler.router import Router, has_functions
+
+    if not isinstance(handler, Router):
+        return handler is not None
+    if getattr(handler, "has_bodies", False):
+        return True
+    if getattr(handler, "celery", None) is None:
+        return has_functions(handler)
+    return bool(import_module("receiver.celery.worker.user_functions").has_user_functions(handler))
+
+
 def warn_of_handler(handler: object, dsn: DSN, mistakes: Mistakes) -> None:
     for feature in in_use():
         feature.warn_of_handler(handler, dsn, mistakes)

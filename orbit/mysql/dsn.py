@@ -16,7 +16,8 @@ because it can silently continue without encryption.
 names of the MySQL client's options, and turn TLS on like `ssl_ca`.
 
 `time_zone` (`+08:00`, `Asia/Shanghai`, `SYSTEM`, or `DEFAULT` for the server's) is the zone for the statements of a
-handler. Ours always use UTC. `collation`, `sql_mode` and `init_command` also apply to a handler only.
+handler. Ours always use UTC. `collation`, `sql_mode` and `init_command` also apply to a handler only. A handler is
+strict unless one of the last two gives it a mode.
 
 A program that runs for months connects many times. If its DSN is in a file, each new connection takes the user and the
 password that the file has then. So they can be replaced without a restart. `following` gives a DSN any other source.

@@ -38,7 +38,7 @@ def sample_project(dsn: DSN) -> Sample | None:
         connection.ensure_connection()
         # The driver's cursor, so that the project's logs and counts of queries do not have ours.
         with connection.connection.cursor() as cursor:
-            return read_sample(cursor)
+            return read_sample(cursor)._replace(given=frozenset({"sql_mode", "time_zone"}))
     except Exception as error:
         if _has_same_login(database, dsn):
             raise
@@ -50,7 +50,8 @@ def sample_project(dsn: DSN) -> Sample | None:
         )
     finally:
         connections.close_all()
-    return sample_options(replace(dsn, session=get_session_options(database)))
+    sample = sample_options(replace(dsn, session=get_session_options(database)))
+    return sample._replace(given=sample.given | {"time_zone"})
 
 
 def _has_same_login(database: Mapping[str, Any], dsn: DSN) -> bool:

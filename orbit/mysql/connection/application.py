@@ -12,6 +12,9 @@ from orbit.mysql.literals import literal
 UTC_ZONE: Final = "+00:00"
 ISOLATION: Final = "READ-COMMITTED"
 
+_STRICT: Final = "STRICT_TRANS_TABLES"
+_STRICT_MODES: Final = frozenset({_STRICT, "STRICT_ALL_TABLES"})
+
 _ALWAYS_TAKEN: Final = (
     "sql_mode",
     "time_zone",
@@ -22,7 +25,7 @@ _ALWAYS_TAKEN: Final = (
     "lc_time_names",
     "block_encryption_mode",
 )
-"""They change what an expression means. Without a sample, they have the server's values."""
+"""They change what an expression means. Without a sample, they have the server's values, but for the first two."""
 
 _TAKEN_IF_SET: Final = (
     "auto_increment_increment",
@@ -93,18 +96,21 @@ class Sample(NamedTuple):
     """The variables of a connection of the application, and the names of those that differ from the server's.
 
     The server does not accept the values of those in `refused` inside a transaction, where we switch the settings.
+    The application is known to have the values of those in `given`, even if they equal the server's.
     """
 
     variables: Mapping[str, str]
     changed: frozenset[str]
     refused: frozenset[str] = frozenset()
+    given: frozenset[str] = frozenset()
 
 
 class Application(NamedTuple):
     """The session in which a user's statements run on our connection.
 
     `set_statement` changes our session into it, and `set_back` undoes that. `left_out` has the settings of the
-    application that it lacks, as `name=value`.
+    application that it lacks, as `name=value`. `is_zone_assumed` says that it is in UTC only because nothing has named
+    a zone.
     """
 
     sql_mode: str
@@ -116,6 +122,7 @@ class Application(NamedTuple):
     set_statement: bytes
     set_back: bytes
     left_out: tuple[str, ...]
+    is_zone_assumed: bool
 
     @property
     def doubles_quotes(self) -> bool:
@@ -126,8 +133,15 @@ class Application(NamedTuple):
 def choose_session(server: Server, sample: Sample | None, dsn_zone: str | None) -> Application:
     """Return the session for a user's statements. The zone of the DSN goes before that of the sample."""
     values = {"sql_mode": server.sql_mode} | ({} if sample is None else _taken_from(sample))
-    if dsn_zone != SERVER_ZONE:
-        values["time_zone"] = dsn_zone or UTC_ZONE
+    given = frozenset() if sample is None else sample.given | sample.changed
+    if "sql_mode" not in given:
+        # The application may be strict in a way that we cannot see. A refused value can be repaired, but no cut one.
+        values["sql_mode"] = _as_strict(values["sql_mode"])
+    is_zone_assumed = dsn_zone is None and "time_zone" not in given
+    if is_zone_assumed:
+        values["time_zone"] = UTC_ZONE
+    elif dsn_zone is not None and dsn_zone != SERVER_ZONE:
+        values["time_zone"] = dsn_zone
     assignments = dict.fromkeys(_ALWAYS_TAKEN, "DEFAULT") | {name: _as_sql(value) for name, value in values.items()}
     return Application(
         sql_mode=values["sql_mode"],
@@ -140,7 +154,13 @@ def choose_session(server: Server, sample: Sample | None, dsn_zone: str | None) 
         set_statement=_set({"character_set_connection": "'utf8mb4'"} | assignments),
         set_back=_set({name: _OURS.get(name, "DEFAULT") for name in ("collation_connection", *assignments)}),
         left_out=() if sample is None else _left_out(sample, values),
+        is_zone_assumed=is_zone_assumed,
     )
+
+
+def _as_strict(sql_mode: str) -> str:
+    modes = sql_mode.split(",") if sql_mode else []
+    return ",".join([*modes, _STRICT]) if _STRICT_MODES.isdisjoint(modes) else sql_mode
 
 
 def _taken_from(sample: Sample) -> dict[str, str]:

@@ -41,7 +41,9 @@ def sample_options(dsn: DSN) -> Sample:
             cursor.execute(options.init_command)
             while cursor.nextset():
                 pass
-        return read_sample(cursor)
+        # A mode that equals the server's does not show in the sample.
+        has_mode = options.sql_mode is not None or "sql_mode" in (options.init_command or "").lower()
+        return read_sample(cursor)._replace(given=frozenset({"sql_mode"} if has_mode else ()))
 
 
 def read_sample(cursor: Any) -> Sample:

@@ -36,11 +36,12 @@ from receiver.core.setup.startup import (
     DatabaseRefused,
     check_database,
     check_quarantine,
+    check_session,
     find_settings_left_out,
-    find_time_zone_mismatch,
     is_other_collation,
     tables_without_rollback,
 )
+from receiver.core.setup.time_zone import check_time_zone
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -101,8 +102,8 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
             yield result
         if settings is not None and subscribed:
             yield await _check_binding(lane, settings)
-        if has_handler:
-            async for result in _check_handler_safety(lane):
+        if settings is not None and has_handler:
+            async for result in _check_handler_safety(lane, settings.handler):
                 yield result
 
 
@@ -130,14 +131,18 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
     return Check(CheckState.OK, name)
 
 
-async def _check_handler_safety(lane: Lane) -> AsyncIterator[Check]:
+async def _check_handler_safety(lane: Lane, handler: object) -> AsyncIterator[Check]:
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
         yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
     try:
-        for find in (find_time_zone_mismatch, find_settings_left_out):
-            if difference := await lane.read(find, budget_s=CALL_TIMEOUT_S):
-                yield Check(CheckState.WARNING, "your function", *difference)
-    except (DatabaseRefused, DatabaseError) as error:
+        await lane.read(check_session, budget_s=CALL_TIMEOUT_S)
+        if left_out := await lane.read(find_settings_left_out, budget_s=CALL_TIMEOUT_S):
+            yield Check(CheckState.WARNING, "your function", *left_out)
+        await check_time_zone(lane, handler)
+    except DatabaseRefused as error:
+        for problem in error.problems:
+            yield Check(CheckState.FAILED, "your function", str(problem), problem.advice or UNSET)
+    except DatabaseError as error:
         yield Check(CheckState.FAILED, "your function", str(error))
 
 

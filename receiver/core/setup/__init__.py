@@ -7,6 +7,7 @@ names          remembers the receiver's earlier names
 last_handler   remembers its handler, to find one that runs under two names or was left out
 senders        decides which receivers may submit the outbox's tasks
 startup        checks the server's settings and the tables
+time_zone      refuses a handler whose time zone would be a guess
 probe          tests that the database can store and commit events
 admission      repeats the checks whose answers can change while a receiver runs
 connections    warns if the account's connection limit is too low

@@ -27,6 +27,7 @@ from receiver.core.records import state
 from receiver.core.records.state import SHARED_OWNER
 from receiver.core.setup import names
 from receiver.core.setup.binding import HANDLER_NOTE, identify_database
+from receiver.core.setup.time_zone import check_time_zone
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -82,7 +83,8 @@ class Admission:
         }
 
     async def prepare(self, lane: Lane, subscription: Subscription | None, binding: Binding | None) -> None:
-        """Read what does not change without a restart. Raises NotCommitted. Safe to cancel."""
+        """Read what does not change without a restart. Raises NotCommitted and DatabaseRefused. Safe to cancel."""
+        await check_time_zone(lane, self._settings.handler)
         self._binding = binding
         self._has_state = await state.why_unusable(lane) is None
         self.earlier_names = (await names.read_names(lane, self._settings.scope, subscription)).others

@@ -40,11 +40,6 @@ _NO_ROLLBACK: Final = Statement(
     " ORDER BY TABLE_SCHEMA, TABLE_NAME LIMIT 10"
 )
 
-# The zone is also compared half a year from now, because some zones only equal UTC in winter.
-_SERVER_ZONE: Final = Statement(
-    "SELECT @@GLOBAL.time_zone, MAX(CONVERT_TZ(moment, '+00:00', @@GLOBAL.time_zone) <> moment)"
-    " FROM (SELECT UTC_TIMESTAMP() AS moment UNION ALL SELECT UTC_TIMESTAMP() + INTERVAL 6 MONTH) AS moments"
-)
 _DEFAULT_UTF8MB3: Final = frozenset({"collation_connection=utf8mb3_general_ci", "collation_connection=utf8_general_ci"})
 """Django before 5.2 connects like this by default, and utf8mb4 has all its characters. Older servers call it utf8."""
 _UNKNOWN_ZONE: Final = 1298
@@ -92,11 +87,8 @@ async def tables_without_rollback(transaction: Transaction) -> str:
     return ", ".join(name for (name,) in await transaction.fetch(_NO_ROLLBACK))
 
 
-async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] | None:
-    """If NOW() differs between a handler and the server's other sessions, return how, and what to do.
-
-    Raises DatabaseRefused if the server does not know the zone of the DSN.
-    """
+async def check_session(transaction: Transaction) -> None:
+    """Raise DatabaseRefused if the server does not know the zone of the DSN."""
     try:
         # Running any statement like a handler's makes the session switch to the DSN's time zone.
         await transaction.run_as_application(b"DO 0")
@@ -105,16 +97,6 @@ async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] |
             raise
         needed = "an offset such as +08:00, or a name in the server's time zone tables"
         raise DatabaseRefused([Problem("time_zone in the DSN", str(transaction.dsn.time_zone), needed)]) from None
-    # A zone in the DSN is the user's own choice. Without one, the handler's session is in UTC.
-    if transaction.dsn.time_zone is not None:
-        return None
-    ((zone, differs),) = await transaction.fetch(_SERVER_ZONE)
-    if not differs:
-        return None
-    return (
-        f"NOW() is in UTC in your handler, but the server's time_zone ({zone}) is another one",
-        f"add time_zone={zone} to the DSN, or time_zone=+00:00 if your application uses UTC",
-    )
 
 
 async def find_settings_left_out(transaction: Transaction) -> tuple[str, str] | None:
@@ -131,9 +113,7 @@ async def find_settings_left_out(transaction: Transaction) -> tuple[str, str] | 
 
 async def check_handler_tables(lane: Lane) -> None:
     """Warn of tables without rollback, and of other session settings. Raises NotCommitted and DatabaseRefused."""
-    if mismatch := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
-        reason, todo = mismatch
-        _log.warning("time zones differ", reason=reason, todo=todo)
+    await lane.read(check_session, budget_s=CALL_TIMEOUT_S)
     if left_out := await lane.read(find_settings_left_out, budget_s=CALL_TIMEOUT_S):
         reason, todo = left_out
         _log.warning("session settings left out", reason=reason, todo=todo)

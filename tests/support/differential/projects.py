@@ -32,7 +32,7 @@ PROJECTS = {
     "sqlalchemy-collation": Project("sqlalchemy", COLLATION),
     "sqlalchemy-quoting": Project("sqlalchemy", QUOTING),
     "sqlalchemy-init_command": Project("sqlalchemy", {"init_command": SET_MANY}),
-    "sqlalchemy-server": Project("sqlalchemy", server=UNUSUAL_SERVER),
+    "sqlalchemy-server": Project("sqlalchemy", {"sql_mode": UNUSUAL_SERVER["sql_mode"]}, server=UNUSUAL_SERVER),
     "django": Project("django"),
     "django-strict": Project("django", STRICT, server=LAX_SERVER),
     "django-collation": Project("django", COLLATION),

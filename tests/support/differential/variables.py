@@ -20,7 +20,7 @@ from tests.support.differential.functions import as_handler
 from tests.support.differential.projects import Project
 
 OTHER_WORDS = {
-    "sql_mode": "PIPES_AS_CONCAT,ANSI_QUOTES,NO_BACKSLASH_ESCAPES",
+    "sql_mode": "PIPES_AS_CONCAT,ANSI_QUOTES,NO_BACKSLASH_ESCAPES,STRICT_ALL_TABLES",
     "time_zone": "+05:30",
     "collation_connection": "utf8mb4_unicode_ci",
     "lc_time_names": "de_DE",

@@ -51,14 +51,20 @@ def run_handler(dsn, query, **changes):
 
 
 def test_options_and_signals_apply(receiver):
-    ended = run_handler(receiver.dsns.admin, "?time_zone=DEFAULT")
+    ended = run_handler(receiver.dsns.admin, "")
     assert ended.stdout.split() == ["STRICT_ALL_TABLES", "utf8mb4_bin", "+08:00", "9"], ended.stderr
     assert ended.returncode == 0, ended.stderr
 
 
+@pytest.mark.long
+def test_the_zone_of_the_dsn_goes_before_that_of_django(receiver):
+    ended = run_handler(receiver.dsns.admin, "?time_zone=%2B00:00")
+    assert ended.stdout.split() == ["STRICT_ALL_TABLES", "utf8mb4_bin", "+00:00", "9"], ended.stderr
+
+
 def test_an_own_dsn_works_without_the_password_of_django(receiver):
     ended = run_handler(receiver.dsns.admin, "", PASSWORD="only the web servers have it")
-    assert ended.stdout.split() == ["STRICT_ALL_TABLES", "utf8mb4_bin", "+00:00", "4"], ended.stderr
+    assert ended.stdout.split() == ["STRICT_ALL_TABLES", "utf8mb4_bin", "+08:00", "4"], ended.stderr
     assert "Django cannot connect" in ended.stderr
 
 

@@ -12,11 +12,9 @@ from sqlalchemy.exc import IntegrityError, ProgrammingError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 from sqlalchemy.schema import CreateTable
 
-from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import Kind, NotCommitted, StatementFailed
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.setup.startup import DatabaseRefused, find_time_zone_mismatch
 from tests.support.receiver.fixtures.notes_table import Base, Note, add, apply, notes
 from tests.support.wire.events import an_event
 
@@ -218,28 +216,3 @@ async def test_nothing_of_one_event_reaches_another(receiver, lane):
     await apply(lane, clean)
     ours = await lane.read(lambda tx: tx.fetch(text("SELECT :text, 'a' = 'A'"), {"text": r"\n"}), budget_s=30)
     assert ours == [(r"\n", 0)]
-
-
-async def test_another_time_zone_is_noticed_and_the_dsn_chooses_it(receiver, lane):
-    def zoned(zone):
-        return receiver.lane(DSN.parse(f"{receiver.dsns.admin.render()}?time_zone={zone}"))
-
-    async def offset(tx, _):
-        await tx.execute("INSERT INTO notes VALUES (TIMESTAMPDIFF(HOUR, UTC_TIMESTAMP(), NOW()))")
-
-    (before,) = await receiver.sql("SELECT @@GLOBAL.time_zone AS zone")
-    try:
-        await receiver.sql("SET GLOBAL time_zone = '+00:00'")
-        assert await lane.read(find_time_zone_mismatch, budget_s=30) is None
-        await receiver.sql("SET GLOBAL time_zone = '+08:00'")
-        assert "time_zone=+08:00" in (await lane.read(find_time_zone_mismatch, budget_s=30))[1]
-        assert await zoned("+08:00").read(find_time_zone_mismatch, budget_s=30) is None
-        await apply(lane, offset, 1)
-        await apply(zoned("+08:00"), offset, 2)
-    finally:
-        await receiver.sql("SET GLOBAL time_zone = %s", before["zone"])
-
-    assert await notes(receiver) == {"0", "8"}
-    assert await receiver.sql("SELECT 1 FROM receiver_inbox WHERE accepted_at > UTC_TIMESTAMP(6)") == []
-    with pytest.raises(DatabaseRefused, match="Nowhere/Land"):
-        await zoned("Nowhere/Land").read(find_time_zone_mismatch, budget_s=30)
