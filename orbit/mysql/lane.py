@@ -127,8 +127,9 @@ class Lane:
     async def run(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
         """Run `work` in a transaction at READ COMMITTED, commit it, and return the result of `work`.
 
-        `budget_s` is the time limit for connecting, the work and COMMIT. Cleaning up can add `times.cleanup_s`. If
-        `work` raises an exception, this rolls back and raises it unchanged, also for DuplicateKey.
+        `budget_s` is the time limit for connecting, the work and COMMIT, unless `work` moves `Transaction.limit`.
+        Cleaning up can add `times.cleanup_s`. If `work` raises an exception, this rolls back and raises it unchanged,
+        also for DuplicateKey.
 
         Raises NotCommitted and CommitUnconfirmed. Safe to cancel; see `last_outcome`.
         """
@@ -139,7 +140,7 @@ class Lane:
             if self._hosts.guard is not None:
                 self._hosts.guard(transaction)
             value = await self._perform(transaction, work, deadline)
-            await self._commit(transaction, deadline)
+            await self._commit(transaction, (transaction.limit and transaction.limit.when()) or deadline)
         except BaseException:
             self._settle_unless_handed_over()
             raise
@@ -282,6 +283,7 @@ class Lane:
         error: BaseException | None = None
         try:
             async with asyncio.timeout_at(deadline) as limit:
+                transaction.limit = limit
                 value = await work(transaction)
                 await transaction.complete()
         except BaseException as caught:  # noqa: BLE001 - raised below, after the rollback

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from orbit.mysql.connection.application import READ_SERVER, Application, Server, choose_session
 from orbit.mysql.connection.driver import Connection, Result
+from orbit.mysql.connection.session import row_lock_timeout
 from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError, Kind, Stage, StatementFailed
 from orbit.mysql.exchange import JOINED_BYTES, Exchange
 from orbit.mysql.literals import Unsendable
@@ -15,6 +16,8 @@ from orbit.mysql.statement import Parameter, Source, Statement, statement_of
 from orbit.mysql.user_statements import CANCELLED, SEPARATOR, send_user_statements
 
 if TYPE_CHECKING:
+    import asyncio
+
     from orbit.mysql.dsn import DSN
     from orbit.mysql.sampling.sampler import Sampler
     from orbit.mysql.times import LaneTimes
@@ -80,6 +83,8 @@ class Transaction:
         self._before_commit: list[Callable[[], Awaitable[None]]] = []
         self._last_checks: list[Callable[[], Awaitable[None]]] = []
         self._when_over: list[Callable[[Stage], None]] = []
+        self.limit: asyncio.Timeout | None = None
+        """The time limit of the work and the COMMIT, which the lane sets."""
         self.rolled_back = False
         """Whether `fetch_last` has already rolled back."""
 
@@ -210,18 +215,23 @@ class Transaction:
         closes the connection.
         """
         results: list[Result] = []
-        await self.run_several_as_application([sql], results)
+        await self.run_several_as_application([sql], results.append)
         return results[0]
 
-    async def run_several_as_application(self, texts: Sequence[bytes], results: list[Result]) -> None:
+    async def run_several_as_application(self, texts: Sequence[bytes], on_result: Callable[[Result], object]) -> None:
         """Like `run_as_application`, in one round trip. For more than one, `can_join` must just have agreed.
 
-        Each result is appended to `results` when it arrives. No statement runs after one that has failed.
+        Each result is passed to `on_result` when it arrives. No statement runs after one that has failed.
         """
         self.refuse_if_over()
         if not (self.ran_application and self._connection.as_application):
             await self._run([], then_application=True)
-        await send_user_statements(self._exchange, texts, results)
+        await send_user_statements(self._exchange, texts, on_result)
+
+    def set_row_lock_timeout(self, seconds: int | None = None) -> str:
+        """Return the statement that lets further ones wait so long for a row, or with None, as long as usual."""
+        setting = row_lock_timeout(seconds or self._times.row_lock_s, oceanbase=self.is_oceanbase)
+        return f"SET SESSION {setting.name} = {setting.value}"
 
     async def can_join(self) -> bool:
         """Allow several statements in a text, unless a proxy refuses that. Raises the exceptions of `execute`."""

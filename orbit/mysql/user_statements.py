@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.connection.driver import Result, errno_of, from_driver
@@ -17,8 +17,10 @@ SEPARATOR: Final = b"\n;"
 CANCELLED: Final = "a statement was cancelled"
 
 
-async def send_user_statements(exchange: Exchange, texts: Sequence[bytes], results: list[Result]) -> None:
-    """Send them as one text, and append each result when it arrives. A cancellation closes the connection."""
+async def send_user_statements(
+    exchange: Exchange, texts: Sequence[bytes], on_result: Callable[[Result], object]
+) -> None:
+    """Send them as one text, and pass each result on when it arrives. A cancellation closes the connection."""
     connection = exchange.connection
     exchange.sending = True
     try:
@@ -28,7 +30,7 @@ async def send_user_statements(exchange: Exchange, texts: Sequence[bytes], resul
         for number in range(1, len(texts) + 1):
             result = await (connection.send(SEPARATOR.join(texts)) if number == 1 else connection.next_answer())
             exchange.check(result, more=number < len(texts))
-            results.append(result)
+            on_result(result)
     except BaseException as error:
         exchange.sending = False
         await _judge(exchange, error)

@@ -137,4 +137,4 @@ def as_result_function(body: Callable[..., Any], handler: RegisteredHandler) -> 
         # The body's value is dropped. But the caller must await a coroutine, and refuse a generator, which has not run.
         return result if inspect.isawaitable(result) or inspect.isgenerator(result) else None
 
-    return UserFunction(call)
+    return UserFunction(call, is_task=True)

@@ -84,6 +84,7 @@ class Result(Protocol):
 
     rows: tuple[tuple[Any, ...], ...] | None
     affected_rows: int
+    warning_count: int
     has_next: bool
 
 

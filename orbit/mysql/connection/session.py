@@ -100,6 +100,12 @@ an OceanBase cluster has its own, so another value does not prove that a connect
 _NOT_IN_OCEANBASE: Final = frozenset({"windowing_use_high_precision", "group_replication_consistency"})
 
 
+def row_lock_timeout(seconds: int, *, oceanbase: bool) -> Setting:
+    if oceanbase:
+        return Setting("ob_trx_lock_timeout", str(seconds * 10**6), "innodb_lock_wait_timeout has no effect")
+    return Setting("innodb_lock_wait_timeout", str(seconds), "the default of 50 s is longer than the client waits")
+
+
 def settings(*, idle_s: int, row_lock_s: int, metadata_lock_s: int) -> tuple[Setting, ...]:
     """Return the complete list, with three waiting times in whole seconds.
 
@@ -111,7 +117,7 @@ def settings(*, idle_s: int, row_lock_s: int, metadata_lock_s: int) -> tuple[Set
         Setting("wait_timeout", str(idle_s), "the default of 8 hours keeps the locks of a client that has disappeared"),
         Setting("net_read_timeout", str(idle_s), "the same, in the middle of a statement"),
         Setting("net_write_timeout", str(idle_s), "the same, in the middle of an answer"),
-        Setting("innodb_lock_wait_timeout", str(row_lock_s), "the default of 50 s is longer than the client waits"),
+        row_lock_timeout(row_lock_s, oceanbase=False),
         Setting("lock_wait_timeout", str(metadata_lock_s), "the default is a year"),
     )
 
@@ -124,7 +130,7 @@ def set_statement(
     if is_oceanbase(version):
         chosen = (
             *(setting for setting in chosen if setting.name not in _NOT_IN_OCEANBASE),
-            Setting("ob_trx_lock_timeout", str(row_lock_s * 10**6), "innodb_lock_wait_timeout has no effect"),
+            row_lock_timeout(row_lock_s, oceanbase=True),
             Setting("ob_query_timeout", str(3600 * 10**6), "the default is 10 s; the client has its own deadlines"),
             Setting("ob_trx_timeout", str(86400 * 10**6), "a value below the default ends transactions"),
             Setting("ob_read_consistency", "'STRONG'", "WEAK reads old rows from a replica"),

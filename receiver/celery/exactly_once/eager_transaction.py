@@ -51,7 +51,7 @@ class EagerTransaction:
         return fetch_rows(self.connection, statement, parameters)
 
     def lock(self, name: str) -> None:
-        self.execute(locks.LOCK, locks.parameters_for(name))
+        self.execute(locks.lock_name(name))
 
 
 class _SavepointSession(Session):

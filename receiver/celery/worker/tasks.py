@@ -156,9 +156,9 @@ class TaskRegistrar:
         # "celery-encrypted". So register it for each tag, and for each handler under which the message can arrive.
         for tag in hand_backs.CELERY_BODIES if is_exactly_once(task) else ():
             for shared_handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
-                self._app.add_body(shared_handler, tag, UserFunction(self._dispatch_by_task_label))
+                self._app.add_body(shared_handler, tag, UserFunction(self._dispatch_by_task_label, is_task=True))
             for handler_name in (name, *MAP_TASKS):
-                self._app.add_body(handler_name, tag, UserFunction(self._handlers.run_body))
+                self._app.add_body(handler_name, tag, UserFunction(self._handlers.run_body, is_task=True))
 
     def _attach_result_function(self, task: Any, is_for_success: bool, function: Any) -> None:
         if not is_for_success:

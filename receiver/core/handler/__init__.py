@@ -27,6 +27,9 @@ statements         runs what `execute`, `execute_later` and `fetch` are given
 dbapi              the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
 cursor             that connection's cursor, which fills in parameters
 pipeline           sends the statements of all calls in a transaction, joined where they can share a round trip
+turn               decides whether a call runs alone, and whether it may share its transaction
+effects            says for `turn` whether a statement reads or writes
+habits             remembers for `turn` what the calls for each type have done
 queued             traces the error of a queued statement back to its call of `execute_later`
 encryption_scope   whether a call or a task has got decrypted data, and so must encrypt what it sends
 mistakes           problems of a handler that are reported although its event is stored

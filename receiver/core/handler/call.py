@@ -46,6 +46,7 @@ from receiver.core.handler.encryption_scope import ENCRYPTION_SCOPE, EncryptionS
 from receiver.core.handler.ending import run_outcome_callbacks
 from receiver.core.handler.function import UserFunction, why_not_a_handler
 from receiver.core.handler.guard import Advice, NotAllowed
+from receiver.core.handler.habits import Habits, case_of
 from receiver.core.handler.mistakes import Mistakes
 from receiver.core.handler.origin import ORIGIN, NotDerivable, Origin
 from receiver.core.handler.pipeline import Pipeline, pipeline_of
@@ -53,8 +54,9 @@ from receiver.core.handler.queued import Owner
 from receiver.core.handler.router import NoRoute, Router, follow_up_writer_of, line_of_router, prepare_events, route
 from receiver.core.handler.scope import begin_call
 from receiver.core.handler.transaction import OnResult, Transaction
+from receiver.core.handler.turn import Turn
 from receiver.core.handler.unwritten import OwnSessions, install_session_hooks
-from receiver.core.handler.watch import install_hooks, report_late_write
+from receiver.core.handler.watch import find_user_line, install_hooks, report_late_write
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.records.outbox.advice import outbox_advice
 from receiver.features import as_handler
@@ -66,6 +68,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.core.handler.scope import CallScope
     from receiver.core.inbox.calls import TransactionOutcome
+    from receiver.core.inbox.habit import Habit
 
 __all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "why_not_a_handler"]
 
@@ -115,6 +118,7 @@ class Handler:
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
+        self._habits = Habits()
         self._write_follow_ups = follow_up_writer_of(handler) if isinstance(handler, Router) else None
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
@@ -131,6 +135,9 @@ class Handler:
             if function is not None:
                 calls.setdefault(function if function.batch else event.event_id, []).append(event)
         return list(calls.values())
+
+    def habit_of(self, event: Event) -> Habit:
+        return self._habits.of(case_of(event))
 
     async def statements_of(self, transaction: mysql.Transaction) -> Pipeline:
         return await pipeline_of(transaction)
@@ -167,7 +174,10 @@ class Handler:
         pipeline, owner = await pipeline_of(transaction), Owner(events, to_failure)
         moved: dict[UserFunction, Exception | None] = {}
         while True:
-            call = await begin_call(pipeline, owner, self._mistakes)
+            turn = Turn(pipeline, self._habits, events, is_exempt=function.is_task)
+            if turn.begin():
+                await pipeline.flush()
+            call = await begin_call(pipeline, turn, owner, self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
             call.context.run(ENCRYPTION_SCOPE.set, encryption)
             # A write to our database through another connection would not commit with the event. In a strict call, it
@@ -175,6 +185,7 @@ class Handler:
             call.strict = isinstance(self._target, Router)
             call.moved = moved
             call.dbapi.on_late = partial(report_late_write, call, function)
+            call.dbapi.find_line = partial(find_user_line, call)
             call.dbapi.undoable = undoable
             raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
@@ -182,6 +193,11 @@ class Handler:
             await call.dbapi.undo()
             moved[call.misplaced.function] = call.misplaced.awaitable_error
         _raise_if_failed(pipeline, owner, raised, recorded_failure)
+        if call.outcome_callbacks:
+            turn.leave_batch()
+        if turn.needs_probe:
+            turn.note_probe(has_lasting_write=await pipeline.has_lasting_write())
+        turn.note_success()
         await call.dbapi.clean_up()
         if pipeline.is_full:
             await pipeline.flush()

@@ -13,6 +13,7 @@ import asyncio
 import queue
 import threading
 from concurrent import futures
+from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias
@@ -21,20 +22,23 @@ from pymysql import converters
 from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
+from sqlalchemy.util.concurrency import in_greenlet
 
 from orbit.mysql.connection.application import UTC_ZONE
-from receiver.core.handler import timestamps, values
+from receiver.core.handler import effects, timestamps, values
 from receiver.core.handler.cursor import Cursor, class_like
 from receiver.core.handler.guard import WHY_NO_COMMIT, NotAllowed, Savepoint, StatementGuard
 from receiver.core.handler.pipeline import Outgoing
 from receiver.core.handler.queued import Queued
 from receiver.core.inbox.calls import NeedsSavepoint
+from receiver.core.records import locks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from orbit.mysql.connection.driver import Result
     from receiver.core.handler.pipeline import Pipeline
+    from receiver.core.handler.turn import Turn
 
     _Sent: TypeAlias = tuple[list[Result], list[Savepoint]]
 
@@ -46,12 +50,25 @@ OPEN_SAVEPOINTS: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver
 Several tasks or threads can share the connection, so the guard gets the sender's own savepoints with each statement.
 """
 
+_IS_OWN_QUERY: Final[ContextVar[bool]] = ContextVar("receiver_own_query", default=False)
+
+
+@contextmanager
+def own_queries() -> Iterator[None]:
+    """Mark queries that read none of the user's rows, such as a library's about the server. They take no turn."""
+    token = _IS_OWN_QUERY.set(True)
+    try:
+        yield
+    finally:
+        _IS_OWN_QUERY.reset(token)
+
 
 class GuardedConnection(PoolProxiedConnection):
     """The connection of one call. It checks each statement with the guard, and runs it in the event's transaction.
 
     - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
     - `on_late` is called for each statement that comes after `end`, to report that mistake of the handler.
+    - `find_line` returns the user's line that is sending a statement.
     - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
     - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated.
     - `was_overdue` is set when `cancel_if_overdue` has cancelled the call.
@@ -59,8 +76,11 @@ class GuardedConnection(PoolProxiedConnection):
       `commit` is then accepted.
     """
 
-    def __init__(self, pipeline: Pipeline) -> None:
+    def __init__(self, pipeline: Pipeline, turn: Turn | None = None) -> None:
+        """`turn` is None for the queries with which SQLAlchemy examines the server."""
         self._pipeline = pipeline
+        self._turn = turn
+        self.find_line: Callable[[], str] = str
         self.application = application = pipeline.application
         self.guard = StatementGuard(application.sql_mode)
         self.loop = asyncio.get_running_loop()
@@ -120,6 +140,36 @@ class GuardedConnection(PoolProxiedConnection):
 
         Raises NotAllowed, the driver's errors, and StatementFailed after an error that has ended the transaction.
         """
+        try:
+            return self._send_and_wait(statements)
+        finally:
+            self._explain_turn()
+
+    def lock(self, name: str) -> None:
+        """Wait for a name of `transaction.lock`. Call it like `send`."""
+        self.send([Outgoing(locks.lock_name(name), effect=effects.LOCK)])
+
+    def read_elsewhere(self, *, may_block: bool = True) -> None:
+        """Take the turn for a read through another connection or a cache. Raises like `send`.
+
+        Where the caller cannot wait, or not `may_block`, the call is repeated with the turn taken at its start.
+        """
+        try:
+            with self._order_lock:
+                if self.ended or self._turn is None or _IS_OWN_QUERY.get():
+                    return
+                can_wait = may_block and (not self.on_loop or in_greenlet())
+                must_wait = self._turn.before_read_elsewhere(can_wait=can_wait)
+        finally:
+            self._explain_turn()
+        if must_wait:
+            self._send_and_wait([])
+
+    def _explain_turn(self) -> None:
+        if self._turn is not None:
+            self._turn.explain(self.find_line)
+
+    def _send_and_wait(self, statements: Sequence[Outgoing]) -> list[Result]:
         if not self.ended:
             if self.on_loop:
                 try:
@@ -144,7 +194,10 @@ class GuardedConnection(PoolProxiedConnection):
         """Queue statements, from any thread and without waiting. Raises NotAllowed."""
         with self._order_lock:
             if not self.ended:
-                _enter(self._check(statements))
+                try:
+                    _enter(self._check(statements))
+                finally:
+                    self._explain_turn()
                 if opening := self._opening():
                     self._pipeline.enqueue(opening, Queued(queued.owner, must_match=False))
                 self._pipeline.enqueue(statements, queued)
@@ -153,7 +206,7 @@ class GuardedConnection(PoolProxiedConnection):
 
     def cancel_if_overdue(self) -> None:
         """Cancel async code whose time is up. No timer can, as long as that code does not wait for anything."""
-        if not self.ended and self.on_loop and self.loop.time() > self._pipeline.deadline:
+        if not self.ended and self.on_loop and self._pipeline.clock.now() > self._pipeline.deadline:
             self.was_overdue = True
             raise asyncio.CancelledError
 
@@ -200,12 +253,21 @@ class GuardedConnection(PoolProxiedConnection):
             self._pending_statements -= 1
 
     def _check(self, statements: Sequence[Outgoing]) -> list[Savepoint]:
-        """Show statements to the guard, and cut off their closing semicolons. Return the savepoints that they set."""
+        """Show statements to the guard and the turn, and cut off closing semicolons. Return the savepoints they set."""
         savepoints = []
         for statement in statements:
-            if (savepoint := self.guard.check(statement.sql, OPEN_SAVEPOINTS.get())) is not None:
+            code = self.guard.code_of(statement.sql)
+            if (savepoint := self.guard.check_code(statement.sql, code, OPEN_SAVEPOINTS.get())) is not None:
                 savepoints.append(savepoint)
             statement.sql = self.guard.without_terminator(statement.sql)
+            if (turn := self._turn) is not None and not _IS_OWN_QUERY.get():
+                if statement.effect is effects.LOCK:
+                    # A call that holds some of the user's rows must not keep the application waiting for long.
+                    statement.is_wait = not turn.has_begun
+                else:
+                    statement.effect = effects.effect_of(code)
+                statement.turn = turn
+                turn.before(statement.effect)
         return savepoints
 
     def _opening(self) -> list[Outgoing]:

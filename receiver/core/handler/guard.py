@@ -109,7 +109,14 @@ class StatementGuard:
         `inside` are the savepoints that the sending asyncio task or thread has set, or has inherited from the one that
         started it. Return the new savepoint if the statement sets one.
         """
-        code = self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).upper().strip().rstrip("; \t\r\n")
+        return self.check_code(sql, self.code_of(sql), inside)
+
+    def code_of(self, sql: str) -> str:
+        """Raises NotAllowed."""
+        return self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).upper().strip().rstrip("; \t\r\n")
+
+    def check_code(self, sql: str, code: str, inside: Collection[Savepoint]) -> Savepoint | None:
+        """Like `check`, for a caller that needs the code too."""
         if ";" in code:
             raise NotAllowed("a text has several statements: execute them one by one")
         if "FILE" in code and _INTO_FILE.search(code):

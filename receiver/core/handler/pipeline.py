@@ -4,27 +4,33 @@ The statements of a list, and those of `execute_later`, are joined into one text
 each, and stops at the first error. So the number of answers says which statement has failed, or is still running.
 
 A *queued* statement waits here for the next one that needs an answer, which may come from a later call.
+
+The transaction's first statement takes along those that lock its turn; see `turn`. MySQL's answers to them say when
+that wait begins and ends, so the calls' clock can stand still for it.
 """
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, islice, takewhile
 from typing import TYPE_CHECKING, AnyStr, Final
 
 from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import Kind, StatementFailed
 from orbit.mysql.transaction import JOINED_BYTES, SEPARATOR
+from orbit.runtime.exceptions import line_of
 from receiver.core.handler.column_types import ColumnTypes
+from receiver.core.handler.effects import LOCK, NO_EFFECT, Effect
 from receiver.core.handler.errors import as_sqlalchemy_error
 from receiver.core.handler.guard import NotAllowed, StatementGuard
 from receiver.core.handler.queued import no_match
+from receiver.core.inbox.call_clock import CallClock
+from receiver.core.records import locks
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from orbit.mysql.connection.application import Application
     from orbit.mysql.connection.driver import Result
@@ -32,6 +38,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.core.handler.multirow import InsertStatement
     from receiver.core.handler.queued import Queued
+    from receiver.core.handler.turn import Turn
 
 MAX_QUEUED_BYTES: Final = 64 * 1024 * 1024
 """As much as one statement may have by MySQL's default. `execute_later` cannot wait, so it refuses a call more."""
@@ -41,21 +48,37 @@ _BYTES_BESIDE_TEXT: Final = 128
 _SYNTAX_ERROR: Final = 1064
 _AUTO_INCREMENT_CONFLICT: Final = 1869
 
+_NO_LOCKS: Final = (
+    "a handler needs the table receiver_state: run `receiver migrate`, and grant SELECT, INSERT and UPDATE on it"
+)
+
 _pipelines: Final[dict[Transaction, Pipeline]] = {}
 
 
 @dataclass(slots=True)
 class Outgoing:
-    """A statement with its parameters filled in. `insert` has its parts if it was made from several rows."""
+    """A statement with its parameters filled in. `insert` has its parts if it was made from several rows.
+
+    `turn` learns of its answer. A `lock` that `is_wait` may take as long as the wait for the turn. No code of the user
+    gets the result of a statement that `is_ours`.
+    """
 
     sql: str
     insert: InsertStatement | None = None
     queued: Queued | None = None
     must_go_alone: bool = False
+    effect: Effect = NO_EFFECT
+    turn: Turn | None = None
+    is_wait: bool = False
+    on_answer: Callable[[], object] | None = None
 
     def __post_init__(self) -> None:
         if not self.sql.isascii():
             self.sql.encode()  # a lone surrogate must fail here, and not the statements that it is joined with
+
+    @property
+    def is_ours(self) -> bool:
+        return self.effect is LOCK or self.on_answer is not None
 
     @property
     def is_multirow(self) -> bool:
@@ -68,6 +91,12 @@ class Pipeline:
     def __init__(self, transaction: Transaction, application: Application) -> None:
         self.transaction = transaction
         self.application = application
+        self.clock = CallClock()
+        self.receiver_name = ""
+        self.is_batch = False
+        self.turn_mode: locks.TurnMode | None = None
+        """How the turn is locked, or will be with the next statement. `has_turn` says that MySQL has granted it."""
+        self.has_turn = False
         self.first_sent_at: float | None = None
         self.bulk_s = 0.0
         self.deadline = math.inf
@@ -123,10 +152,21 @@ class Pipeline:
         if self._stopped_at is not None and self._error is not None:
             raise self._stopped_at.owner.to_failure(self._error) from None
 
+    def run_alone(self) -> None:
+        self.turn_mode = self.turn_mode or locks.TurnMode.EXCLUSIVE
+
     async def flush(self, *then: str) -> None:
         """Send the queue while no call runs, and then these statements. Raises HandlerFailed, and as `send` does."""
+        await self._flush(*then)
+
+    async def has_lasting_write(self) -> bool:
+        """Flush, and return whether the transaction has a write that no rollback undoes. MySQL then gives a warning."""
+        *_, rollback = await self._flush("SAVEPOINT `is all undone`", "ROLLBACK TO `is all undone`")
+        return bool(rollback.warning_count)
+
+    async def _flush(self, *then: str) -> list[Result]:
         try:
-            await self.send([*self.take_queued(), *map(Outgoing, then)])
+            return await self.send([*self.take_queued(), *map(Outgoing, then)])
         except StatementFailed:
             self.raise_failure()
             raise
@@ -138,18 +178,21 @@ class Pipeline:
         queued statement is such a case. It is never raised itself, because the running code would take it for its own.
         A cancellation closes the connection.
         """
-        waiting, results = deque(statements), []
+        waiting, results = self._with_waits(statements), []
         while waiting:
             self.transaction.refuse_if_over()
             texts: list[bytes] = []
             answers: list[Result] = []
             try:
                 texts = await self._next_texts(waiting)
-                await self._round_trip(texts, answers, is_multirow=waiting[0].is_multirow)
+                await self._round_trip(texts, answers, list(islice(waiting, len(texts))))
             except Exception as error:
                 results += self._take_answered(waiting, answers)
                 if self._prepare_retry(waiting, error, was_joined=len(texts) > 1):
                     continue
+                if waiting[0].is_ours and self.transaction.failure is None:
+                    failure = StatementFailed(errno_of(error), Kind.CONFIGURATION, _NO_LOCKS)
+                    raise self.transaction.doom(failure) from None
                 if (queued := waiting[0].queued) is None:
                     raise
                 raise self._stop_at(queued, as_sqlalchemy_error(error, waiting[0].sql)) from None
@@ -159,24 +202,50 @@ class Pipeline:
             results += self._take_answered(waiting, answers)
         return results
 
-    async def _round_trip(self, texts: list[bytes], answers: list[Result], *, is_multirow: bool) -> None:
-        now = asyncio.get_running_loop().time
-        sent_at, is_first = now(), self.first_sent_at is None
-        if is_first:
+    def _with_waits(self, statements: Sequence[Outgoing]) -> deque[Outgoing]:
+        """Put the turn ahead of the statements, and let it and a first `lock` wait longer than other statements may."""
+        rest, waits, transaction = deque(statements), [], self.transaction
+        if self.turn_mode is not None and not self.has_turn:
+            sql = locks.lock_turn(self.receiver_name, self.turn_mode, is_oceanbase=transaction.is_oceanbase)
+            waits.append(Outgoing(sql, on_answer=self._note_turn))
+        if rest and rest[0].is_wait:
+            waits.append(rest.popleft())
+        if waits:
+            begin = Outgoing(transaction.set_row_lock_timeout(self.clock.next_wait_s), on_answer=self.clock.stop)
+            end = Outgoing(transaction.set_row_lock_timeout(), on_answer=self.clock.start)
+            rest.extendleft(reversed([begin, *waits, end]))
+        return rest
+
+    def _note_turn(self) -> None:
+        self.has_turn = True
+
+    async def _round_trip(self, texts: list[bytes], answers: list[Result], statements: list[Outgoing]) -> None:
+        def take_answer(answer: Result) -> None:
+            if (on_answer := statements[len(answers)].on_answer) is not None:
+                on_answer()
+            answers.append(answer)
+
+        users = [statement for statement in statements if not statement.is_ours]
+        sent_at, is_first = self.clock.now(), self.first_sent_at is None
+        if is_first and users:
             self.first_sent_at = sent_at
-        await self.transaction.run_several_as_application(texts, answers)
-        self._is_all_bulk &= len(texts) == 1 and (is_first or is_multirow)
-        if self._is_all_bulk:
-            self.bulk_s += now() - sent_at
+        await self.transaction.run_several_as_application(texts, take_answer)
+        if users:
+            self._is_all_bulk &= len(users) == 1 and (is_first or users[0].is_multirow)
+            if self._is_all_bulk:
+                self.bulk_s += self.clock.now() - sent_at
 
     def _take_answered(self, waiting: deque[Outgoing], answers: list[Result]) -> list[Result]:
         results = []
         for answer in answers:
             statement = waiting.popleft()
             if (queued := statement.queued) is None:
-                results.append(answer)
+                if not statement.is_ours:
+                    results.append(answer)
             elif queued.must_match and not answer.affected_rows:
                 raise self._stop_at(queued, no_match(statement.sql)) from None
+            if statement.turn is not None:
+                _tell_turn(statement.turn, statement, answer)
         return results
 
     def _prepare_retry(self, waiting: deque[Outgoing], error: Exception, *, was_joined: bool) -> bool:
@@ -193,7 +262,7 @@ class Pipeline:
             for part in reversed(failed.insert.split()):
                 # A part that can fail again goes alone, or all that follows it would be sent again each time.
                 sql = self._guard.without_terminator(part.sql)
-                waiting.appendleft(Outgoing(sql, part, failed.queued, must_go_alone=len(part.rows) > 1))
+                waiting.appendleft(replace(failed, sql=sql, insert=part, must_go_alone=len(part.rows) > 1))
             return True
         return False
 
@@ -227,6 +296,14 @@ class Pipeline:
         if self.transaction.is_oceanbase and any(mark in statement.sql for mark in (";", "--", "#")):
             return False
         return not statement.must_go_alone and self._guard.can_join(statement.sql)
+
+
+def _tell_turn(turn: Turn, statement: Outgoing, answer: Result) -> None:
+    try:
+        turn.after(statement.effect, answer.affected_rows)
+    finally:
+        if (queued := statement.queued) is not None:  # any other statement's line is still on its sender's stack
+            turn.explain(lambda: line_of(queued.locate(Exception())))
 
 
 def _within(limit: int, texts: Iterable[AnyStr]) -> list[AnyStr]:

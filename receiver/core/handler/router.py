@@ -99,7 +99,8 @@ class Router:
         call.strict = True
         self.discover()
         if (function := route(self, event)) is not None:
-            await run(function, call, [self._prepare_event(event)])
+            with call.turn.exempt_if(is_exempt=function.is_task):
+                await run(function, call, [self._prepare_event(event)])
         self._schedule_follow_ups(call.dbapi.transaction, event)
 
     def _prepare_event(self, event: Event) -> Event:

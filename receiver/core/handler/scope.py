@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from receiver.core.handler.function import UserFunction
     from receiver.core.handler.mistakes import Mistake, Mistakes
     from receiver.core.handler.pipeline import Pipeline
+    from receiver.core.handler.turn import Turn
     from receiver.core.inbox.calls import TransactionOutcome
 
 T = TypeVar("T")
@@ -90,11 +91,12 @@ class CallScope:
     - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
     """
 
-    def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, owner: Owner, mistakes: Mistakes) -> None:
+    def __init__(self, engine: AsyncEngine, pipeline: Pipeline, turn: Turn, owner: Owner, mistakes: Mistakes) -> None:
         self._engine = engine
         self._owner = owner
         self.event = owner.events[0]
-        self.dbapi = dbapi
+        self.turn = turn
+        self.dbapi = GuardedConnection(pipeline, turn)
         self.mistakes = mistakes
         self.task: asyncio.Task[Any] | None = None
         self.strict = self.returned = self.succeeded = False
@@ -124,6 +126,7 @@ class CallScope:
 
     @cached_property
     def session(self) -> AsyncSession:
+        self.turn.leave_batch()
         return create_session(self.connection, self.dbapi)
 
     def close(self) -> None:
@@ -276,7 +279,7 @@ class CallScope:
             self.dbapi.loop.call_soon_threadsafe(self.mistakes.note, mistake, self.event)
 
 
-async def begin_call(pipeline: Pipeline, owner: Owner, mistakes: Mistakes) -> CallScope:
+async def begin_call(pipeline: Pipeline, turn: Turn, owner: Owner, mistakes: Mistakes) -> CallScope:
     """Create the scope of a call. Only the first call with these settings has to query the server. Safe to cancel."""
     application = pipeline.application
     if application not in _engines:
@@ -284,4 +287,4 @@ async def begin_call(pipeline: Pipeline, owner: Owner, mistakes: Mistakes) -> Ca
         if len(_engines) >= _MAX_ENGINES:
             _engines.clear()
         _engines[application] = engine
-    return CallScope(_engines[application], GuardedConnection(pipeline), owner, mistakes)
+    return CallScope(_engines[application], pipeline, turn, owner, mistakes)

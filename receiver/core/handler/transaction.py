@@ -18,7 +18,6 @@ from sqlalchemy.util import greenlet_spawn
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.statements import Parameters
 from receiver.core.handler.stored_paths import keeps_path
-from receiver.core.records import locks
 
 if TYPE_CHECKING:
     from sqlalchemy import Executable
@@ -93,10 +92,10 @@ class Transaction:
     async def lock(self, name: str) -> None:
         """Wait until no other transaction has this name, in any receiver on this database, and keep it until COMMIT.
 
-        Call it before you read what you will change. It is a row lock, and different names can share a row.
-        It is no context manager, so call it without `with`.
+        A call that reads runs alone. If this is its first statement, it runs beside the calls with other names instead,
+        so the name must cover all that it reads and changes. It is no context manager, so call it without `with`.
         """
-        await self.execute(locks.LOCK, locks.parameters_for(name))
+        await greenlet_spawn(self._call.dbapi.lock, name)
 
 
 class SyncTransaction:
@@ -159,7 +158,7 @@ class SyncTransaction:
         """See `Transaction.lock`."""
         if transaction := self._async_transaction:
             return cast("None", transaction.lock(name))  # a coroutine, for the async function that has this object
-        self._call.execute(locks.LOCK, locks.parameters_for(name))
+        self._call.dbapi.lock(name)
         return None
 
 

@@ -18,7 +18,7 @@ from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
 from receiver.core.handler.after_import import call_after_import
 from receiver.core.handler.awaits import install_unawaited_hook
-from receiver.core.handler.background_work import BACKGROUND_WORK, install_thread_hooks, stack_lines
+from receiver.core.handler.background_work import BACKGROUND_WORK, active_call, install_thread_hooks, stack_lines
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.cursor import Cursor
 from receiver.core.handler.guard import NotAllowed, is_write
@@ -63,8 +63,8 @@ def report_late_write(call: CallScope, function: UserFunction) -> None:
 def _install_sqlalchemy_hook() -> None:
     def before(cursor: Any, statement: str, *rest: Any) -> None:
         # The three events have different arguments, but the last is always SQLAlchemy's execution context.
-        if not isinstance(cursor, Cursor) and rest[-1].dialect.name == "mysql":
-            _check_outside_write(cursor, statement)
+        if not isinstance(cursor, Cursor):
+            _before_outside_statement(cursor, statement, is_mysql=rest[-1].dialect.name == "mysql")
 
     for name in ("do_execute", "do_execute_no_params", "do_executemany"):
         event.listen(Engine, name, before)
@@ -85,11 +85,19 @@ def _install_django_hook() -> None:
 
     @wraps(execute)
     def watched(self: Any, sql: object, *arguments: Any, **options: Any) -> Any:
-        if self.db.vendor == "mysql" and not isinstance(getattr(self.cursor, "cursor", None), Cursor):
-            _check_outside_write(self.cursor, str(sql))
+        if not isinstance(getattr(self.cursor, "cursor", None), Cursor):
+            _before_outside_statement(self.cursor, sql, is_mysql=self.db.vendor == "mysql")
         return execute(self, sql, *arguments, **options)
 
     cursors._execute_with_wrappers = watched  # noqa: SLF001
+
+
+def _before_outside_statement(cursor: Any, sql: object, *, is_mysql: bool) -> None:
+    if is_mysql:
+        _check_outside_write(cursor, str(sql))
+    if (call := active_call()) is not None:
+        # A thread that the handler has started must not wait for the event loop, which may be waiting for that thread.
+        call.dbapi.read_elsewhere(may_block=CURRENT_CALL.get() is not None)
 
 
 def _check_outside_write(cursor: Any, sql: str) -> None:

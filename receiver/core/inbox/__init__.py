@@ -8,6 +8,10 @@ store             the transaction, and what a duplicate key (error 1062) means i
 unchecked         a store for events that are made up
 statements        its SQL
 calls             the calls of the handler in it
+call_clock        the clock of those calls, which stands still while they wait for their turn
+abandoned         kills the session of a call's cancelled statement
+witness           finds out for their callbacks whether an unconfirmed COMMIT has succeeded
+habit             no I/O: whether the calls for a type can share a transaction
 queue             starts the transactions, and repeats them, also after an unconfirmed COMMIT
 entry             no I/O: an event in the queue
 waiting           no I/O: which of the waiting events form the next batch

@@ -1,9 +1,6 @@
 """Runs the calls of the user's handler in one transaction of the inbox, and enforces their time limit.
 
-When the time is up, the running statement is cancelled, but that only drops its connection. MySQL goes on with it and
-keeps the transaction's locks, so the session is killed. An account may kill its own sessions. But an id only means the
-same session on the same run of the same server, and some proxies have ids of their own. In any doubt, nothing is
-killed. OceanBase needs no KILL, because it ends the statement of a lost connection by itself.
+The calls are timed by a `CallClock`, so a wait for their turn counts for nothing here.
 """
 
 from __future__ import annotations
@@ -11,22 +8,24 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
-from orbit.mysql.checks.server import read_version
-from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirmed, Kind, NotCommitted, Stage
-from orbit.mysql.statement import Statement
 from orbit.runtime.exceptions import line_of
 from orbit.runtime.logs import get_logger
-from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.abandoned import HandlerSession
+from receiver.core.inbox.call_clock import LONGEST_WAIT_S, CallClock
+from receiver.core.inbox.outcome import NO_TURN, REGROUPED, Blameless, HandlerFailed
+from receiver.core.inbox.witness import Witness
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.transaction import Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
     from orbit.protocol.events.event import Event
+    from receiver.core.inbox.habit import Habit
 
 T = TypeVar("T")
 
@@ -37,23 +36,16 @@ BATCH_LIMIT_S: Final = 1.0
 """The calls for a batch are interrupted after this time, because other transactions wait only 2 s for their rows."""
 COMMIT_RESERVE_S: Final = 0.25
 """The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
-KILL_TIMEOUT_S: Final = 2.0
-"""Enough to connect and send three statements. With the transaction before it, this fits into a drain of 10 s."""
-IDLE_SESSION_S: Final = 2
-"""If a session was idle for so long while its client waited for an answer, the network has lost something."""
-
-_UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
-_SESSIONS: Final = Statement("SHOW PROCESSLIST")
-_KILL: Final = Statement("KILL %s", ("id",))
-_NOT_KILLED: Final = frozenset({1094, 1095})  # KILL's errors for a session that has ended, and for another account's
+_MAX_REGROUPINGS: Final = 2
+"""A single call can find out that it must run alone, and then that it needs its turn from its start."""
 
 _log: Final = get_logger("receiver.inbox.calls")  # users' filters know this name
 
 
 class TransactionOutcome(NamedTuple):
-    """How a transaction has ended. `committed` is None if its COMMIT got no answer.
+    """How a transaction has ended. `committed` is None if its COMMIT got no answer, and no `Witness` has told.
 
-    Without an answer, the session that got the COMMIT may still commit. `wait_sql`, unless it is empty, is a query that
+    In that case, the session that got the COMMIT may still commit. `wait_sql`, unless it is empty, is a query that
     blocks until that session has committed or rolled back.
     """
 
@@ -90,11 +82,16 @@ class Span(NamedTuple):
 class Statements(Protocol):
     """The statements of the handler's calls in one transaction. A *queued* one can outlast its call."""
 
+    clock: CallClock
+    receiver_name: str
+    """Whose turn the calls take."""
+    is_batch: bool
+    """Whether calls share the transaction that could each have their own."""
     first_sent_at: float | None
     bulk_s: float
     """The time of the first statement and of the multi-row INSERTs that follow it, or 0 if it shared its round trip."""
     deadline: float
-    """The loop's time at which the running call is cancelled, for a call that queues statements and never waits."""
+    """The clock's time at which the running call is cancelled, for a call that queues statements and never waits."""
 
     @property
     def queued_count(self) -> int: ...
@@ -105,6 +102,9 @@ class Statements(Protocol):
     @property
     def suspects(self) -> Sequence[Event]:
         """The events whose queued statement has failed, or was interrupted."""
+
+    def run_alone(self) -> None:
+        """Have the turn locked exclusively, whatever the calls do."""
 
     def locate_timeout(self, error: BaseException) -> BaseException:
         """Return an exception that points at the interrupted queued statement, or else `error`."""
@@ -124,6 +124,9 @@ class Dispatcher(Protocol):
 
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
         """Divide the events into one list for each call. Events that need no call are left out."""
+
+    def habit_of(self, event: Event) -> Habit:
+        """Return what is known of the calls for events like this one."""
 
     async def statements_of(self, transaction: Transaction) -> Statements: ...
 
@@ -170,7 +173,7 @@ class HandlerCalls:
 
     In a short try (see `queue`), `short_s` gives the time that the handler has for an event. `took_s` is the time of
     the calls that have succeeded. `current` has the events of the call that is running or has failed, be it by a
-    statement that it had queued.
+    statement that it had queued. A wait for the turn, of up to `patience_s`, moves the deadline.
     """
 
     def __init__(
@@ -180,21 +183,22 @@ class HandlerCalls:
         *,
         batched: bool = False,
         short_s: Callable[[Event], float] | None = None,
+        patience_s: float = LONGEST_WAIT_S,
     ) -> None:
         self._on_result = on_result
         self._deadline = deadline
         self._limit_s = BATCH_LIMIT_S if batched else math.inf
         self._short_s = short_s
-        self._now = asyncio.get_running_loop().time
+        self._clock = CallClock(patience_s)
+        self._now = self._clock.now
         self._created_at = self._now()
         self._allowed_s = 0.0
-        self._transaction: Transaction | None = None
-        self._session = (0, "")
-        """The id of the transaction's MySQL session, and the identity of its server."""
+        self._receiver_name = ""
+        self._session: HandlerSession | None = None
         self._overrun: BaseException | None = None
         """The exception that ended a call at its time limit, or None."""
         self._waiting: list[Any] = []
-        self._undoable = False
+        self._undoable = self._must_run_alone = self._is_batch = False
         self.current: Sequence[Event] = ()
         self.took_s = 0.0
         self.has_only_queued = False
@@ -205,31 +209,46 @@ class HandlerCalls:
         """The first event and the seconds of each call, also of one that has failed."""
 
     async def transact(
-        self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str] = str
+        self,
+        lane: Lane | LanePool,
+        work: Callable[[Transaction], Awaitable[T]],
+        receiver_name: str,
+        witness: BoundStatement,
     ) -> T:
         """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the outcome to the waiting calls.
 
-        Raises HandlerFailed if a call has used up its time.
+        `witness` is the query of a `Witness`. Raises HandlerFailed if a call has used up its time, and Blameless.
         """
-        with suppress(NeedsSavepoint):
-            return await self._try_transaction(lane, work, wait_sql)
-        self._undoable, self._transaction, self.current = True, None, ()
-        return await self._try_transaction(lane, work, wait_sql)
+        self._receiver_name = receiver_name
+        budget_s, regroupings = self._deadline - self._now(), 0
+        while True:
+            try:
+                return await self._try_transaction(lane, work, Witness(witness))
+            except NeedsSavepoint:
+                self._undoable = True  # after which no call raises that
+            except Blameless as error:
+                if error.reason != REGROUPED or self._is_batch or regroupings == _MAX_REGROUPINGS:
+                    raise
+                self._must_run_alone, regroupings = True, regroupings + 1
+                self._deadline = self._now() + budget_s  # the call is not to blame for the time of this try
+            self._session, self.current, self.took_s = None, (), 0.0
 
     async def _try_transaction(
-        self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str]
+        self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], witness: Witness
     ) -> T:
+        async def work_and_witness(transaction: Transaction) -> T:
+            value = await work(transaction)
+            if self._waiting:
+                transaction.check_last(partial(witness.read, transaction))  # it shares the round trip of the fence
+            return value
+
         outcome = None
         try:
-            value = await self._run_transaction(lane, work)
+            value = await self._run_transaction(lane, work_and_witness)
             outcome = TransactionOutcome(committed=True)
         except CommitUnconfirmed as error:
-            outcome = TransactionOutcome(committed=None, wait_sql=wait_sql())
             if self._waiting:
-                # If the next try finds the events stored, it cannot tell whether this transaction or another process
-                # has stored them. So the callbacks are not run later either.
-                reason = "the COMMIT got no answer; they only run if the handler is called again"
-                _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
+                outcome = await _settle_for_callbacks(lane, witness, error)
             raise
         except Exception:
             outcome = TransactionOutcome(committed=False)
@@ -240,7 +259,7 @@ class HandlerCalls:
                 started_at = self._now()
                 await self._on_result.finish(waiting, outcome)
                 if outcome is not None and outcome.committed:
-                    # This counts too, so that slow callbacks make batches smaller, and do not pile up.
+                    # This counts too, so that a batch function's slow callbacks make its batches smaller.
                     took_s = self._now() - started_at
                     self.spans.append(Span([event for event, _ in self.durations], 0.0, unlocked_s=took_s))
         return value
@@ -249,12 +268,19 @@ class HandlerCalls:
         """Run and commit the transaction. If a call runs out of time, the error says who is to blame:
 
         - the database or the network has failed: NotCommitted with RECONNECT, to try again on a new connection;
+        - the call was still waiting for its turn: Blameless;
         - the call had less than MIN_HANDLER_TIME_S: NotCommitted with RETRY, to try again;
         - the call had enough time, and the database was answering: HandlerFailed.
         """
         try:
             return await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
+            was_waiting = self._clock.is_stopped
+            self._clock.start()
+            if isinstance(error, NotCommitted) and error.reason == REGROUPED:
+                raise Blameless(None, Kind.RETRY, Stage.WORKING, REGROUPED) from None
+            if isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT and was_waiting:
+                raise Blameless(None, Kind.RETRY, Stage.WORKING, NO_TURN) from None
             if self._overrun is None or not self.current:
                 if isinstance(error, HandlerFailed):
                     # The handler itself may have cancelled one of its statements, which MySQL then still runs.
@@ -263,6 +289,8 @@ class HandlerCalls:
         was_database_answering = await self._kill_abandoned_session(lane)
         if not was_database_answering:
             raise NotCommitted(errno=None, kind=Kind.RECONNECT, stage=Stage.WORKING, reason="no answer in time")
+        if was_waiting:
+            raise Blameless(None, Kind.RETRY, Stage.WORKING, NO_TURN)
         if self._allowed_s < MIN_HANDLER_TIME_S:
             raise NotCommitted(errno=None, kind=Kind.RETRY, stage=Stage.WORKING, reason=BUDGET_SPENT)
         reason = f"it did not end within {self._allowed_s:.1f} s"
@@ -270,31 +298,54 @@ class HandlerCalls:
             self.current[0].event_id, "TimeoutError", line_of(self._overrun), None, reason, self._overrun
         )
 
+    async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:
+        return self._session is None or await self._session.kill_if_abandoned(lane)
+
+    def declare_batch(self) -> None:
+        """Say that `handle` will be called again in this transaction, for events that could have their own."""
+        self._is_batch = True
+
+    def declare_sequence(self) -> None:
+        """Say that `handle` will be called for several events that must commit together, and one of them may read."""
+        self._must_run_alone = True
+
     async def handle(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Call the handler for these events. Safe to cancel."""
         events_by_call = self._on_result.split(events)
         if not events_by_call:
             return
         statements = await self._on_result.statements_of(transaction)
-        if self._transaction is None:
-            self._transaction = transaction
-            self._session = await transaction.identity()
+        if self._session is None:
+            self._session = HandlerSession(transaction, *await transaction.identity(), self._created_at)
+        self._is_batch |= self._are_separable(events_by_call)
+        statements.clock, statements.receiver_name = self._clock, self._receiver_name
+        statements.is_batch = self._is_batch
+        if self._must_run_alone:
+            statements.run_alone()
         # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
         end = min(self._deadline - COMMIT_RESERVE_S, self._now() + self._limit_s - self.took_s)
-        async with asyncio.timeout_at(end) as limit:
-            for call_events in events_by_call:
-                started_at = self._now()
-                self._allowed_s = end - started_at
-                if self._short_s is not None:
-                    self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
-                    limit.reschedule(started_at + self._allowed_s)
-                statements.deadline = started_at + self._allowed_s
-                # A short try must find out whose statement waits, so it shares no round trip.
-                flushes = call_events is events_by_call[-1] or self._short_s is not None
-                with self._timing(call_events, statements, limit, started_at):
-                    await self._call(transaction, call_events, statements)
-                    if flushes and statements.queued_count:
-                        await self._flush(statements)
+        async with asyncio.timeout_at(self._clock.to_loop_time(end)) as limit:
+            with self._clock.governing(limit, transaction.limit):
+                for call_events in events_by_call:
+                    started_at = self._now()
+                    self._allowed_s = end - started_at
+                    if self._short_s is not None:
+                        self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
+                        limit.reschedule(self._clock.to_loop_time(started_at + self._allowed_s))
+                    statements.deadline = started_at + self._allowed_s
+                    # A short try must find out whose statement waits, so it shares no round trip.
+                    flushes = call_events is events_by_call[-1] or self._short_s is not None
+                    with self._timing(call_events, statements, limit, started_at):
+                        await self._call(transaction, call_events, statements)
+                        if flushes and statements.queued_count:
+                            await self._flush(statements)
+
+    def _are_separable(self, events_by_call: Sequence[Sequence[Event]]) -> bool:
+        """A replay can divide the events of one batch function into several calls, which the queue cannot foresee."""
+        if len(events_by_call) == 1:
+            return False
+        first, *others = (self._on_result.function_for(events[0]) for events in events_by_call)
+        return first is None or not first.batch or any(function is not first for function in others)
 
     async def _call(self, transaction: Transaction, events: Sequence[Event], statements: Statements) -> None:
         started_at, queued_before = self._now(), statements.queued_count
@@ -350,43 +401,22 @@ class HandlerCalls:
         This is never true in a short try. Nor is it after a timeout for which earlier calls had used up most of the
         time, or of a call for several events, which may only have been too many.
         """
-        if not self.current or self._short_s is not None:
+        if not self.current or self._short_s is not None or isinstance(error, Blameless):
             return False
         if self._overrun is not None:
             return len(self.current) == 1 and self._allowed_s > self.took_s
         return isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT
 
-    async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:
-        """Kill the session of a statement that got no answer, if there is one.
 
-        Return false if there is a sign that the database or the network has failed.
-        """
-        failure = None if self._transaction is None else self._transaction.failure
-        # Only a statement that was cancelled or lost its connection can still be running. Such a failure is transient,
-        # and has no error number from the server.
-        if failure is None or failure.errno is not None or not failure.kind.is_transient:
-            return True
-        try:
-            return await lane.read(self._kill_session, budget_s=KILL_TIMEOUT_S)
-        except NotCommitted as error:
-            return error.errno in _NOT_KILLED
-
-    async def _kill_session(self, other: Transaction) -> bool:
-        assert self._transaction is not None
-        session_id, server = self._session
-        other_id, other_server = await other.identity()
-        if (session_id, other_id) != (self._transaction.connection_id, other.connection_id):
-            return True  # a proxy has ids of its own
-        if other_server != server:
-            return is_oceanbase(await read_version(other))  # in a cluster, another server is no sign of a failover
-        ((_, uptime_s),) = await other.fetch(_UPTIME)
-        has_restarted = int(uptime_s) < self._now() - self._created_at
-        if has_restarted:
-            return False
-        for listed_id, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):
-            if listed_id == session_id:
-                await other.execute(_KILL, {"id": session_id})
-                # If the server was still working, or has only just finished, the handler's statement was slow. If it
-                # has been idle for long, the statement or its answer was lost on the way.
-                return bool(command != "Sleep" or time_s < IDLE_SESSION_S)
-        return True
+async def _settle_for_callbacks(
+    lane: Lane | LanePool, witness: Witness, error: CommitUnconfirmed
+) -> TransactionOutcome:
+    try:
+        committed = await witness.has_committed(lane)
+    except asyncio.CancelledError as cancelled:
+        raise cancelled from error  # so that the caller still knows that its events are in doubt
+    if committed is not None:
+        return TransactionOutcome(committed)
+    reason = "the outcome of the COMMIT is unknown; they only run if the handler is called again"
+    _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
+    return TransactionOutcome(committed=None, wait_sql=witness.sql)

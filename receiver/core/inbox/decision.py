@@ -21,7 +21,7 @@ from orbit.mysql.errors import (
     classify_application,
 )
 from receiver.core.inbox.attempts import Retrying
-from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
+from receiver.core.inbox.outcome import Applied, Blameless, EventRefused, HandlerFailed, Outcome
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 
 LARGEST_BATCH: Final = 256
@@ -121,7 +121,7 @@ class RetryState:
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
             return None
-        if result.is_batch_failure or isinstance(failure, QueueTimeout):
+        if result.is_batch_failure or isinstance(failure, QueueTimeout | Blameless):
             return None
         self.tries += 1
         self.in_doubt |= isinstance(failure, CommitUnconfirmed)
@@ -188,7 +188,7 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
         # This release uses no attempt, so the delay grows with the number of leases instead, unless those had no try.
         delay_s = min(retry_delay(state.epoch if state.low_priority else 1), LONGEST_LOCK_DELAY_S)
         return Release(Outcome.UNAVAILABLE, verdict, uses_attempt=False, delay_s=delay_s)
-    if result.is_batch_failure:
+    if result.is_batch_failure or isinstance(verdict, Blameless):
         return TryAgain(delay_s=0, largest_batch=_smaller_batch(state, result))
     if isinstance(verdict, QueueTimeout):
         return _give_up(state, verdict, conditions)
@@ -228,6 +228,8 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
 
 def _smaller_batch(state: RetryState, result: TryResult) -> int:
     """Return the largest batch for the next try, so that the event that has made a batch fail ends up alone."""
+    if isinstance(result.verdict, Blameless):
+        return state.largest_batch
     if result.suspect is not None:
         return (result.suspect + 1) // 2 if result.suspect else state.largest_batch
     failure = result.verdict

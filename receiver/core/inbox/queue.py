@@ -6,7 +6,8 @@ A handler can get stuck, as on a row that a nightly job has locked. Its event is
 ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
 rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
 interrupted as soon as they take unusually long, and they count as blocked too. So do those that arrive right
-afterwards, because a receiver with a small capacity has left them in Orbit.
+afterwards, because a receiver with a small capacity has left them in Orbit. Only calls that can share a transaction get
+short tries, because no other code is ever repeated for a neighbour's sake.
 
 A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
 so that no event is blamed.
@@ -44,9 +45,18 @@ from receiver.core.inbox.decision import (
     decide,
 )
 from receiver.core.inbox.entry import Caller, Entry
+from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.health import Health
 from receiver.core.inbox.lookups import FindDiscarded, mark_discarded, mark_stored
-from receiver.core.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
+from receiver.core.inbox.outcome import (
+    Applied,
+    Blameless,
+    Discarded,
+    EventRefused,
+    Outcome,
+    Undecided,
+    failure_log_fields,
+)
 from receiver.core.inbox.sizing import BatchSizer
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.inbox.waiting import LIMITS, WaitingEntries
@@ -112,7 +122,7 @@ class InboxQueue:
         batch_size = min(batch_size or LARGEST_BATCH, LARGEST_BATCH)
         self._sizer = BatchSizer(batch_size)
         self._waiting = WaitingEntries(
-            self._sizer, batch_size=batch_size, transactions=self._transactions, in_order=in_order
+            self._sizer, self._habit_of, batch_size=batch_size, transactions=self._transactions, in_order=in_order
         )
         self._capacity = Capacity(self._transactions)
         self._low_priority: set[Entry] = set()
@@ -142,6 +152,14 @@ class InboxQueue:
         """Return how many deliveries to hold now. Those with a low priority have as much room again, to themselves."""
         return self._capacity.deliveries + min(len(self._low_priority), self._capacity.deliveries)
 
+    def _habit_of(self, entry: Entry) -> Habit:
+        on_result = self._store.on_result
+        needs_call = entry.function is not None and not entry.is_stored
+        return on_result.habit_of(entry.event) if on_result is not None and needs_call else Habit.SHARES
+
+    def _may_cut_short(self, entry: Entry) -> bool:
+        return not entry.low_priority and self._habit_of(entry) is Habit.SHARES
+
     def knows_task_type(self, event: Event) -> bool:
         return unknown_type_failure(self._store.on_result, event) is None
 
@@ -157,7 +175,7 @@ class InboxQueue:
             entry.caller = caller
             entry.function = function_of(self._store.on_result, entry.event)
             entry.low_priority |= entry.function is None and not self.knows_task_type(entry.event)
-            entry.short_try = now - self._blocked_at < HORIZON_S and not entry.low_priority
+            entry.short_try = now - self._blocked_at < HORIZON_S and self._may_cut_short(entry)
             entry.schedule(now)
             if entry.low_priority and entry.epoch:
                 self._low_priority.add(entry)
@@ -238,8 +256,13 @@ class InboxQueue:
     def _create_calls(self, batch: list[Entry], deadline: float) -> HandlerCalls | None:
         if self._store.on_result is None:
             return None
+        for entry in batch:
+            entry.short_try = entry.short_try and self._may_cut_short(entry)  # its habit may have changed
         short_s = self._sizer.short_try_s if all(entry.short_try for entry in batch) else None
-        return HandlerCalls(self._store.on_result, deadline, batched=len(batch) > 1, short_s=short_s)
+        patience_s = min(entry.start_by for entry in batch) - self.clock.now()
+        return HandlerCalls(
+            self._store.on_result, deadline, batched=len(batch) > 1, short_s=short_s, patience_s=patience_s
+        )
 
     @watched("inbox")
     async def _store_batch(self, batch: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
@@ -273,7 +296,10 @@ class InboxQueue:
             if self._observer is not None:
                 for event, took_s in calls.durations:
                     self._observer.called(event, took_s)
-        self._note_speed(batch, calls, error, started_at)
+        if not isinstance(error, Blameless):
+            self._note_speed(batch, calls, error, started_at)
+        if calls is not None and error is not None and calls.was_stuck(error):
+            self._waiting.note_stuck(batch[0], calls.durations[-1][1], self.clock.now())
         if error is None:
             self._decide(batch, results)
         else:
@@ -304,7 +330,7 @@ class InboxQueue:
         if calls is not None and calls.was_stuck(error):
             for entry in (*batch, *self._waiting):
                 # A sole suspect is the stuck event itself, and not one of those behind it.
-                entry.short_try = not entry.low_priority and suspects != {entry.event.event_id}
+                entry.short_try = self._may_cut_short(entry) and suspects != {entry.event.event_id}
         results = [
             TryResult(
                 error,
@@ -357,7 +383,8 @@ class InboxQueue:
             failure = None if isinstance(result.verdict, Applied) else self._record_failure(entry, result)
             decision = decide(entry, result, conditions)
             entry.sent = isinstance(decision, Acknowledge)
-            if entry.low_priority and not (result.is_batch_failure or isinstance(result.verdict, QueueTimeout)):
+            is_undecided = result.is_batch_failure or isinstance(result.verdict, QueueTimeout | Blameless)
+            if entry.low_priority and not is_undecided:
                 self._waiting.note_retry(has_succeeded=entry.sent)
             if not isinstance(decision, TryAgain):
                 final.setdefault((entry.caller, decision), []).append(entry)

@@ -113,9 +113,9 @@ LOCK_IF_FREE: Final = compile_statement(
 )
 
 WAIT_FOR_INSERT: Final = compile_statement(
-    select(receiver_inbox.c.event_id).where(same(receiver_inbox, *_INBOX_KEY)).with_for_update(read=True)
+    select(receiver_inbox.c.accepted_at).where(same(receiver_inbox, *_INBOX_KEY)).with_for_update(read=True)
 )
-"""Wait until the session that has inserted an event has committed or rolled back."""
+"""Wait until the session that has inserted an event has committed or rolled back. The time tells which one."""
 
 
 def _compile_time_shift(microseconds: str) -> Statement:

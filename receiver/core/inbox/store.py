@@ -172,7 +172,8 @@ class Store:
             work = partial(self.write, records, calls, compare=compare)
             try:
                 if calls is not None:
-                    return verdicts | await calls.transact(self._lane, work, partial(self._wait_sql, records[0]))
+                    witness = WAIT_FOR_INSERT, {**self.scope, "event_id": records[0].event_id}
+                    return verdicts | await calls.transact(self._lane, work, self.scope["consumer_name"], witness)
                 return verdicts | await self._lane.run(work, budget_s=self._seconds_left(deadline))
             except DuplicateKey:
                 # This can only be the primary key. The start-up check ensures that there is no other unique key.
@@ -189,9 +190,6 @@ class Store:
                 if not_newer_rounds == MAX_ROUNDS:
                     raise
                 lookup, compare = False, True
-
-    def _wait_sql(self, record: Record) -> str:
-        return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
 
     async def _find_stored(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
         """Return the verdicts of the events that are already stored: duplicate or conflict.

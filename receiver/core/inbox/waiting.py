@@ -12,19 +12,25 @@ The rules for batches are:
 6. For COMMITS_TO_DOUBLE commits after a deadlock, batches of queued writes take turns: a further one only begins once
    the newest transaction has run for `patience_s`. They share rows, so side by side they would mostly wait for each
    other, and a request of the application for all of them. Rule 4 only applies to them if turns have not helped.
+7. An event whose type is not known to only send writes has its own transaction. If it is for a batch function, it can
+   share that with the other events of this function.
+8. A stuck call that runs alone holds up all others. So such retries run one at a time until they succeed, and after one
+   was stuck, the next waits for as long.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.group_commit import BatchLimits
 from receiver.core.inbox.decision import LARGEST_BATCH
+from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.sizing import COMMITS_TO_DOUBLE
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
     from receiver.core.inbox.decision import Conditions
     from receiver.core.inbox.entry import Entry
@@ -41,8 +47,18 @@ _FULL: Final = 1 + 1e-9
 class WaitingEntries:
     """The entries that are in no transaction, oldest first."""
 
-    def __init__(self, sizer: BatchSizer, *, batch_size: int, transactions: int, in_order: bool) -> None:
+    def __init__(
+        self,
+        sizer: BatchSizer,
+        habit_of: Callable[[Entry], Habit],
+        *,
+        batch_size: int,
+        transactions: int,
+        in_order: bool,
+    ) -> None:
         self._sizer = sizer
+        self._habit_of = habit_of
+        self._lone_retries_from = -math.inf
         self._batch_size = batch_size
         self._transactions = transactions
         self._in_order = in_order
@@ -125,7 +141,25 @@ class WaitingEntries:
         """Return how many entries like this one fill a batch. In a mixed batch, each takes its share."""
         if entry.function is None or entry.is_stored:  # it locks none of the user's rows
             return self._batch_size
+        if not entry.function.batch and self._habit_of(entry) is not Habit.SHARES:
+            return 1
         return self._sizer.largest_batch(entry.event)
+
+    def _company_of(self, entry: Entry) -> object:
+        """Return what the entries of a batch have in common by rule 7. `_full_batch` keeps single calls apart."""
+        is_batch_function = entry.function is not None and entry.function.batch
+        return entry.function if is_batch_function and self._habit_of(entry) is not Habit.SHARES else None
+
+    def note_stuck(self, entry: Entry, took_s: float, now: float) -> None:
+        if self._is_lone_retry(entry):
+            self._lone_retries_from = now + took_s
+
+    def _is_lone_retry(self, entry: Entry) -> bool:
+        return entry.low_priority and self._habit_of(entry) >= Habit.ALONE
+
+    def _may_begin_lone_retry(self, running: Collection[list[Entry]], now: float) -> bool:
+        is_one_running = any(self._is_lone_retry(batch[0]) for batch in running)
+        return now >= self._lone_retries_from and (bool(self._do_retries_succeed) or not is_one_running)
 
     def note_retry(self, *, has_succeeded: bool) -> None:
         """Note the try of an event with a low priority. One failure outweighs all successes, until `forget_retries`.
@@ -150,20 +184,23 @@ class WaitingEntries:
             for entry in running_batch:
                 busy_ids.update((entry.event.task_id, entry.event.event_id))
         is_low_priority_full = self._is_low_priority_full(running)
+        may_begin_lone_retry = self._may_begin_lone_retry(running, now)
 
         batch: list[Entry] = []
         skipped: list[Entry] = []
         max_entries, size_bytes, shares = self._batch_size, 0, 0.0
+        company: object = None
         while self._entries and len(batch) < max_entries:
             entry = self._entries.popleft()
             if entry.caller.has_left:
                 continue
             ids = entry.event.task_id, entry.event.event_id
             if batch:
-                priority_fits = entry.low_priority == batch[0].low_priority
+                fits = entry.low_priority == batch[0].low_priority and self._company_of(entry) is company
             else:
-                priority_fits = not (entry.low_priority and is_low_priority_full)
-            if priority_fits and entry.not_before <= now and busy_ids.isdisjoint(ids):
+                is_held_back = is_low_priority_full or (not may_begin_lone_retry and self._is_lone_retry(entry))
+                fits, company = not (entry.low_priority and is_held_back), self._company_of(entry)
+            if fits and entry.not_before <= now and busy_ids.isdisjoint(ids):
                 # The size counts twice, because the result is written to the inbox and to the task's row in the views.
                 size_bytes += 2 * len(entry.event.text.encode())
                 shares += 1 / self._full_batch(entry)

@@ -1,4 +1,4 @@
-"""The rows of `receiver_state` that `transaction.lock` locks.
+"""The rows of `receiver_state` that calls of a handler lock: the receiver's turn, and the names of `transaction.lock`.
 
 MySQL's named locks end with the session, and not with the transaction. So a name is mapped to one of ROWS rows, which
 belong to no receiver and no queue. Processes of different releases must agree on that row, so neither the hash nor the
@@ -8,20 +8,34 @@ number of rows may ever change.
 from __future__ import annotations
 
 import zlib
+from enum import Enum, auto
 from typing import Final
 
 ROWS: Final = 1024
 """Names that share a row wait for each other. More rows would slow down older releases, which scan the whole table."""
 
-LOCK: Final = (
-    "INSERT INTO receiver_state (consumer_name, queue_id, name, value, updated_at)"
-    " VALUES ('', '', :row, '', UTC_TIMESTAMP(6)) ON DUPLICATE KEY UPDATE name = name"
+_ROW: Final = (
+    "INTO receiver_state (consumer_name, queue_id, name, value, updated_at) VALUES ('', '', {}, '', UTC_TIMESTAMP(6))"
 )
-"""It locks the row like FOR UPDATE, and creates it if it is missing, as at its first use or after a restore."""
+# Both create the row if it is missing, as at its first use or after a restore. Otherwise, the duplicate key locks it.
+_EXCLUSIVELY: Final = f"INSERT {_ROW} ON DUPLICATE KEY UPDATE name = name"
+_SHARED: Final = f"INSERT IGNORE {_ROW}"
 
 
-def parameters_for(name: str) -> dict[str, str]:
-    """Return the parameters of LOCK. Raises TypeError unless `name` is a string."""
+class TurnMode(Enum):
+    SHARED = auto()
+    EXCLUSIVE = auto()
+
+
+def lock_name(name: str) -> str:
+    """Return the statement of `transaction.lock`. Raises TypeError unless `name` is a string."""
     if not isinstance(name, str):
         raise TypeError(f"lock() takes a name as a string, not {type(name).__name__}")
-    return {"row": f"lock:{zlib.crc32(name.encode(errors='surrogatepass')) % ROWS}"}
+    return _EXCLUSIVELY.format(f"'lock:{zlib.crc32(name.encode(errors='surrogatepass')) % ROWS}'")
+
+
+def lock_turn(receiver_name: str, mode: TurnMode, *, is_oceanbase: bool) -> str:
+    """Return the statement that locks a receiver's turn, for all its queues. OceanBase has no shared row locks."""
+    # In hexadecimal digits, the name reads the same in every `sql_mode` that the application may have.
+    row = f"_utf8mb4 X'{f'turn:{receiver_name}'.encode().hex()}'"
+    return (_SHARED if mode is TurnMode.SHARED and not is_oceanbase else _EXCLUSIVELY).format(row)

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.transaction import Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
 
 CALL_TIMEOUT_S: Final = 10.0
 """The time limit for a short call to the database outside the transaction that stores events."""
@@ -58,6 +58,7 @@ _EMBEDDED_QUEUE: Final = "embedded_queue_id"
 _SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
 _READ: Final = sql(_SELECT)
 _LOCK: Final = sql(f"{_SELECT} FOR UPDATE")
+_WAIT_FOR_WRITE: Final = sql("SELECT updated_at FROM receiver_state WHERE $scope AND name = $name LOCK IN SHARE MODE")
 _INSERT: Final = (
     "INSERT INTO receiver_state (consumer_name, queue_id, name, value, updated_at)"
     " VALUES ($consumer_name, $queue_id, $name, $value, UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
@@ -113,6 +114,11 @@ async def read(transaction: Transaction, scope: Mapping[str, str], name: str, *,
 
 async def write(transaction: Transaction, scope: Mapping[str, str], name: str, value: str) -> None:
     await transaction.execute(_WRITE, {**scope, "name": name, "value": value})
+
+
+def witness_of(scope: Mapping[str, str], name: str) -> BoundStatement:
+    """Return the query that waits for a value's writer, and tells by its time which transaction has written it."""
+    return _WAIT_FOR_WRITE, {**scope, "name": name}
 
 
 async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: str, value: str) -> str:

@@ -46,7 +46,7 @@ async def test_a_name_from_a_row_loses_no_update(receiver):
 
     async with session(receiver.dsns.admin) as other_call:
         await other_call.sql("BEGIN")
-        await other_call.sql(locks.LOCK.replace(":row", repr(locks.parameters_for("forum:1")["row"])))
+        await other_call.sql(locks.lock_name("forum:1"))
         await other_call.sql("UPDATE topics SET post_count = 1")
         await other_call.sql("UPDATE forums SET post_count = 1")
         waiting = asyncio.create_task(

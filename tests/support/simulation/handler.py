@@ -5,6 +5,7 @@ from functools import partial
 
 from orbit.mysql.errors import StatementFailed
 from receiver.core.handler.call import Handler
+from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.outcome import HandlerFailed, NoRoute
 from tests.support.simulation.clock import now
 from tests.support.simulation.database import ServerError
@@ -25,6 +26,9 @@ class Functions:
         if result.flaw is Flaw.UNKNOWN_TYPE:
             raise HandlerFailed(event.event_id, "NoRoute", "", None, error=NoRoute())
         return result.function
+
+    def habit_of(self, event):
+        return Habit.SHARES
 
     async def statements_of(self, transaction):
         transaction.pipeline = transaction.pipeline or Pipeline(transaction)

@@ -85,7 +85,7 @@ class Transaction:
         self.connection_id = session.id
         self.failure = None
         self.is_connected = True
-        self.pipeline = None
+        self.pipeline = self.limit = None
         self._writes = writes
         self._database, self._history = session.database, session.database.history
         self._one_way_s = self._history.scenario.round_trip_s / 2 * self._history.random.uniform(0.9, 1.1)

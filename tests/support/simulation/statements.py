@@ -4,7 +4,7 @@ from functools import partial
 
 from orbit.mysql.errors import DUPLICATE_KEY
 from orbit.mysql.statement import Written
-from receiver.core.inbox import calls
+from receiver.core.inbox import abandoned
 from receiver.core.inbox import statements as sql
 from tests.support.simulation.clock import now
 from tests.support.simulation.database import ServerError
@@ -91,7 +91,7 @@ _MEANINGS = {
     id(sql.MARK_STALE): _mark_stale,
     id(sql.SELECT_MANY): _select_stored,
     id(sql.SELECT_VERSIONS): _select_versions,
-    id(calls._UPTIME): _uptime,
-    id(calls._SESSIONS): _sessions,
-    id(calls._KILL): _kill,
+    id(abandoned._UPTIME): _uptime,
+    id(abandoned._SESSIONS): _sessions,
+    id(abandoned._KILL): _kill,
 }

@@ -27,7 +27,9 @@ from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls import HandlerCalls, function_of
+from receiver.core.inbox.habit import Habit
+from receiver.core.inbox.outcome import Blameless
 from receiver.core.inbox.sizing import HOLD_TARGET_S, DeadlockLimit
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.records import event_sql, state
@@ -169,8 +171,9 @@ class ReprocessRun:
 
         async def attempt() -> Position:
             calls = HandlerCalls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
+            work, witness = partial(self._advance, calls), state.witness_of(self._position_scope, self._name)
             try:
-                position = await calls.transact(self._lane, partial(self._advance, calls))
+                position = await calls.transact(self._lane, work, self._scope["consumer_name"], witness)
             except NotCommitted as error:
                 if error.errno == DEADLOCK:
                     self._limit.note_deadlock(len(calls.durations))
@@ -201,8 +204,13 @@ class ReprocessRun:
             deleted = len(is_due_by_id) - len(history)
             candidates = [] if deleted else _events_to_process(history)
             events = [event for event in candidates if not self._index.has_newer_result_elsewhere(event)]
-            if called and len(called) + len(events) > self._limit.events:
+            shares = all(map(self._shares, events))
+            if called and (not shares or len(called) + len(events) > self._limit.events):
                 break
+            if events and shares:
+                calls.declare_batch()
+            elif len(events) > 1:
+                calls.declare_sequence()
             for event in events:
                 await calls.handle(tx, [event])  # one by one even for a batch function, because the order matters
             called += events
@@ -213,7 +221,7 @@ class ReprocessRun:
             position.stale += len(is_due_by_id) - len(events) - pruned
             position.after = turn
             subjects_done += 1
-            if calls.took_s > HOLD_TARGET_S:
+            if not shares or calls.took_s > HOLD_TARGET_S:
                 break
         # Has a receiver committed a newer event of these subjects meanwhile? This query must not wait for receivers,
         # because they may be waiting for the user's rows that the calls have locked.
@@ -224,6 +232,9 @@ class ReprocessRun:
         await state.write(tx, self._position_scope, self._name, msgspec.json.encode(position).decode())
         self._subjects_per_batch = 2 * subjects_done + 1
         return position
+
+    def _shares(self, event: Event) -> bool:
+        return function_of(self._handler, event) is None or self._handler.habit_of(event) is Habit.SHARES
 
     async def _index_new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
         rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._extra_margin})
@@ -257,7 +268,7 @@ class ReprocessRun:
         while True:
             try:
                 return await call()
-            except _Superseded:
+            except (_Superseded, Blameless):
                 pass
             except (NotCommitted, CommitUnconfirmed) as error:
                 failures += 1
