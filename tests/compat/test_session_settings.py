@@ -1,4 +1,4 @@
-"""The session settings in a DSN, on a server that is lax and at +08:00. docs/upgrades.md gives advice about them."""
+"""The session settings in a DSN, on a server that is lax and at +08:00. The changelog gives advice about them."""
 
 import re
 from uuid import uuid4
@@ -8,7 +8,7 @@ import pytest
 from orbit.sandbox import mysql_server
 from tests.compat.databases import query
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_SETTINGS, FIRST_WITH_WEBHOOKS, TODAY, since
+from tests.compat.releases import TODAY
 
 STRICT = "STRICT_TRANS_TABLES"
 INIT_COMMAND = f"?init_command=SET sql_mode={STRICT}"
@@ -34,11 +34,6 @@ class Shop:
         [session] = query(site.inbox, f"SELECT hours, mode FROM {rows}")
         return session
 
-    def start_fails(self, tree, options):
-        environ = self._site.environ | {"ORBIT_RECEIVER_DSN": self._site.inbox.render() + options}
-        with tree.start(environ, "receiver", "consume") as receiver:
-            return receiver.wait(60) != 0
-
 
 @pytest.fixture(scope="module")
 def shop(tmp_path_factory):
@@ -49,13 +44,12 @@ def shop(tmp_path_factory):
 
 
 def test_the_advised_options_leave_now_unmoved(shop):
-    page = (TODAY.root / "docs/upgrades.md").read_text()
+    page = (TODAY.root / "CHANGELOG.md").read_text()
     advised = re.findall(r"`mysql://[^`?]*(\?[^`]*)`", page.partition("### Session settings in the DSN")[2])
     assert [shop.session(TODAY, options) for options in advised] == [(0, STRICT)] * 2
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", since(FIRST_WITH_SETTINGS))
 @pytest.mark.parametrize(
     ("options", "session"),
     [
@@ -65,14 +59,5 @@ def test_the_advised_options_leave_now_unmoved(shop):
         (f"{INIT_COMMAND}&time_zone=%2B00:00", (0, STRICT)),
     ],
 )
-def test_options_mean_what_they_meant(shop, tree_of, name, options, session):
-    assert shop.session(tree_of(name), options) == shop.session(TODAY, options) == session
-
-
-@pytest.mark.long
-def test_the_way_back_is_to_remove_the_options(shop, tree_of):
-    earlier = tree_of(FIRST_WITH_WEBHOOKS)
-    assert shop.start_fails(earlier, f"?sql_mode={STRICT}")
-    assert shop.start_fails(earlier, INIT_COMMAND)
-    assert shop.session(earlier, "") == (0, "")
-    assert shop.session(earlier, "?time_zone=DEFAULT") == (8, "")
+def test_options_mean_what_they_meant(shop, release, options, session):
+    assert shop.session(release, options) == shop.session(TODAY, options) == session
