@@ -63,8 +63,6 @@ class Adviser:
         self._ledger.observe(self._site)
         if command == "receiver dismiss" and process.code == 0:
             self._ledger.note_dismissal(process.output, was_advised=was_advised)
-        elif command == "receiver replay --all" and self._site.code["receiver"] == "old":
-            self._ledger.note_old_advice()
         return process
 
     def _let_time_pass(self):

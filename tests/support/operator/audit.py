@@ -24,9 +24,6 @@ class Auditor:
         """With `has_waited`, the receiver has had the time for all that is due."""
         if not self._counts.can_have_failures:
             return
-        if self._site.code["receiver"] == "old":
-            self._counts.doubted[Doubt.OLD_STATUS] += 1
-            return
         for problem in _problems_with(BEING_RETRIED, self._check_counts()):
             if commands_in(problem):
                 self.failures.append(Failure("a retry that is under way has a command", problem))
@@ -47,8 +44,6 @@ class Auditor:
         redelivery = re.fullmatch(r"receiver quarantine redeliver --cause (.+)", command)
         failing = self._counts.failing_with(*shlex.split(redelivery[1])) if redelivery else set()
         run()
-        if self._site.code["receiver"] == "old":
-            return
         if redelivery:
             self._check_redelivery(problem, failing, calls_before)
         elif _UNFINISHED_DISCARD in problem:

@@ -19,12 +19,8 @@ class Doubt(Enum):
     ORBIT_RESTORED = "the same, for a restore of Orbit's database"
     CLOSED = "a restore has left only Orbit's record of a failure, and its subscription was closed"
     DIED = "a process has died in the middle of a try, perhaps before it could report the outcome"
-    OLD_CODE = "a restore has left only Orbit's record of a failure, which the old release cannot count or keep"
-    CLOSED_BY_OLD_NODE = "the old node has closed the subscription, which then looks like a discard of each result"
-    REPLACED = "only Orbit knows of a discard, in a closed subscription that the old release has replaced"
     DISCARD_REMOVED = "Orbit has removed a result before a receiver has seen the discard that only Orbit had"
     PRUNED = "a restored Orbit may send a pruned result again, which is refused as invalid before the handler sees it"
-    OLD_STATUS = "`status` is the old release's, which has another rule"
     NOT_RECEIVING = "no receiver runs, or the subscription is paused, so the advice cannot have its effect yet"
 
 
@@ -40,7 +36,7 @@ class Trouble:
     is_discard_unseen: bool = False
     """Whether only Orbit can know of the discard."""
     may_database_lack_discard: bool = False
-    """The same, but a running receiver does not end this, because it does not look into a replaced subscription."""
+    """The same, but a running receiver does not end this."""
     is_in_database: bool = False
     """Whether the receiver's database can know of the failure."""
     is_in_orbit: bool = False
@@ -93,14 +89,8 @@ class Counts:
                 self._troubles[number].allow(before.possible - {None}, Doubt.DIED)
         self._stored = stored
         for trouble in self._troubles.values():
-            if trouble.may_database_lack_discard and site.has_replaced_subscription:
-                trouble.allow({trouble.cause, *trouble.receivers_causes}, Doubt.REPLACED)
             if trouble.is_in_orbit and site.is_closed:
-                if site.code["node"] == "old":
-                    trouble.allow([None], Doubt.CLOSED_BY_OLD_NODE)
                 trouble.forget_in_orbit(Doubt.CLOSED)
-            elif trouble.is_in_orbit and site.has_old_code and not trouble.is_in_database:
-                trouble.allow([None], Doubt.OLD_CODE)
 
     def note_discard(self, number, *, is_only_in_orbit):
         if number not in self._stored:
@@ -167,9 +157,10 @@ class Counts:
         for cause, count in report["failing_by_cause"].items():
             by_class[_class_in(cause)] += count
         least, most = sum(None not in causes for causes in possible), sum(causes != {None} for causes in possible)
-        bounds = [("failing", report["failing"], least, most)]
-        if "verdict" in report:  # an old node cannot list the tasks
-            bounds.append(("results_failed", report.get("results_failed", 0), least, most))
+        bounds = [
+            ("failing", report["failing"], least, most),
+            ("results_failed", report.get("results_failed", 0), least, most),
+        ]
         for cause in sorted(set(by_class).union(*possible) - {None}):
             least, most = possible.count({cause}), sum(cause in causes for causes in possible)
             bounds.append((f"failing_by_cause {cause}", by_class[cause], least, most))

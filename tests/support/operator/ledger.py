@@ -14,20 +14,12 @@ class Excuse(Enum):
     DISMISSED_GAP = "an operator has dismissed what a closed subscription had missed, instead of fetching it"
     RETRY_OF_REMOVED = "a restore has undone the retry of a discarded result whose task Orbit had removed before"
     RETRY_CRASHED = "a restore has undone the retry of a discarded result, which had died before Orbit was told"
-    RETRY_BY_OLD_CODE = "a restore has undone the retry of a discarded result, which the old release cannot record"
     RETRY_FORGOTTEN_BY_ORBIT = "restores of both databases have undone the retry of a discarded result"
-    STORED_BUT_DISCARDED = "`orbit sub discard` or the old release has discarded a stored result just before a restore"
-    REPLAY_BY_OLD_CODE = "a restore has undone the replay of an earlier result, which the old release has not recorded"
-    REPLAY_BEFORE_OLD_CLOSE = "the same, if the old release has replaced the subscription that had recorded it"
+    STORED_BUT_DISCARDED = "`orbit sub discard` has discarded a stored result just before a restore"
     REPLAY_FORGOTTEN_BY_ORBIT = "a restore of Orbit has undone the record that an earlier result was asked for"
     SKIPPED_AS_PRUNED = "a replay has said that it skips an earlier result, which is older than what was pruned"
-    ADVICE_OF_OLD_CODE = "the old release has advised `replay --all`, which also gives earlier results a row"
     FORGOTTEN_BY_ORBIT = "the result is newer than the backup to which Orbit's own database was restored"
     AHEAD_OF_ORBIT = "`verify` reports view_ahead for such a result, as the manual says that it does"
-
-
-_UNTIL_REPLAYED = {Excuse.REPLAY_BY_OLD_CODE, Excuse.REPLAY_BEFORE_OLD_CLOSE, Excuse.REPLAY_FORGOTTEN_BY_ORBIT}
-"""A running receiver does not end these."""
 
 
 class Failure(NamedTuple):
@@ -54,8 +46,6 @@ class Result:
     """Whether it has had no row, or no acknowledgement, while the subscription was closed."""
     why_untold: Excuse | None = None
     """Why Orbit cannot know yet that the database should have it."""
-    is_retry_unmarked: bool = False
-    """Whether the old release has acknowledged it after a discard, as if there had been none."""
     delivery_id: str | None = None
     """The id under which it was last seen to be refused."""
     excuses: set[Excuse] = field(default_factory=set)
@@ -66,7 +56,6 @@ class Ledger:
     def __init__(self):
         self.results = []
         self.excused = Counter()
-        self._subscription_id = None
 
     def observe(self, site):
         """Note what both databases have now."""
@@ -81,8 +70,6 @@ class Ledger:
             "SELECT event_id FROM deliveries WHERE state = 'ACKED' AND subscription_id = %s", site.subscription_id
         )
         is_closed = site.is_closed
-        is_replaced = site.has_old_code and site.subscription_id != self._subscription_id
-        self._subscription_id = site.subscription_id
         for result in self.results:
             had_row, result.rows = result.rows, rows[result.number]
             result.is_in_orbit = result.event_id in in_orbit
@@ -93,9 +80,6 @@ class Ledger:
             is_retried = result.was_discarded and result.rows and not had_row
             if result.event_id in acknowledged:
                 result.why_untold = None
-                result.is_retry_unmarked |= bool(is_retried) and site.has_old_code
-            elif result.was_requested and is_replaced:
-                result.why_untold = Excuse.REPLAY_BEFORE_OLD_CLOSE
             elif is_retried:
                 result.why_untold = _explain_untold(result, site) or result.why_untold
 
@@ -108,9 +92,9 @@ class Ledger:
             result.why_untold = Excuse.STORED_BUT_DISCARDED
 
     def note_time_to_report(self):
-        """A receiver has run for long enough to tell Orbit of each retry."""
+        """A receiver has run for long enough to tell Orbit of each retry. Only a replay tells it of a request."""
         for result in self.results:
-            if result.rows and result.is_in_orbit and result.why_untold not in _UNTIL_REPLAYED:
+            if result.rows and result.is_in_orbit and result.why_untold is not Excuse.REPLAY_FORGOTTEN_BY_ORBIT:
                 result.why_untold = None
 
     def note_orbit_restored(self, known):
@@ -131,24 +115,18 @@ class Ledger:
             elif not result.rows and is_in_gap and not was_advised and "not dismissed" not in output:
                 result.excuses.add(Excuse.DISMISSED_GAP)
 
-    def note_request(self, results, *, has_old_code):
+    def note_request(self, results):
         """An operator has replayed these results."""
         for result in results:
             if not result.is_wanted and result.is_in_orbit:
                 result.is_wanted = result.was_requested = True
-                result.why_untold = Excuse.REPLAY_BY_OLD_CODE if has_old_code else None
+                result.why_untold = None
 
     def note_skipped(self, results):
         """A replay of these results has said that it takes some for pruned."""
         for result in results:
             if result.was_requested and not result.rows:
                 result.excuses.add(Excuse.SKIPPED_AS_PRUNED)
-
-    def note_old_advice(self):
-        """The old release has advised `replay --all`, and the operator has run it."""
-        unwanted = [result for result in self.results if not result.is_wanted and result.is_in_orbit]
-        self.excused[Excuse.ADVICE_OF_OLD_CODE] += len(unwanted)
-        self.note_request(unwanted, has_old_code=True)
 
     def find_surplus(self):
         """Return the rows that are wrong at any moment."""
@@ -163,8 +141,7 @@ class Ledger:
         for result in self.results:
             if result.is_wanted and not result.rows:
                 forgotten = Excuse.FORGOTTEN_BY_ORBIT if result.is_forgotten else None
-                unmarked = Excuse.RETRY_BY_OLD_CODE if result.is_retry_unmarked else None
-                if excuses := {*result.excuses, result.why_untold, forgotten, unmarked} - {None}:
+                if excuses := {*result.excuses, result.why_untold, forgotten} - {None}:
                     self.excused[min(excuses, key=list(Excuse).index)] += 1
                 else:
                     kind = "missing row" if result.is_in_orbit else "unreported loss"
@@ -182,6 +159,4 @@ class Ledger:
 def _explain_untold(result, site):
     if not result.is_in_orbit:
         return Excuse.RETRY_OF_REMOVED
-    if site.has_old_code:
-        return Excuse.RETRY_BY_OLD_CODE
     return Excuse.RETRY_CRASHED if site.switch("crash").exists() else None

@@ -33,14 +33,17 @@ def parse(history):
     return [step.strip() for step in history.split(";")]
 
 
-def play(installation, steps):
-    """Return the outcome. The logs of the processes only stay if it has failures."""
+def play(installation, steps, *, unaudited=()):
+    """Return the outcome. The logs of the processes only stay if it has failures.
+
+    The `unaudited` steps come first. `status` is not checked after them, so they can use a release with other rules.
+    """
     folder = Path(tempfile.mkdtemp(prefix="history-", dir=installation.folder))
     ledger, counts = Ledger(), Counts()
     with installation.lend_databases() as databases, closing(Site(installation, databases, folder)) as site:
         try:
             site.start_node()
-            failures = list(_find_failures(site, ledger, counts, steps))
+            failures = list(_find_failures(site, ledger, counts, [*unaudited, *steps], len(unaudited)))
         except (AssertionError, TimeoutError) as error:
             failures = [Failure("stuck", str(error))]
     if failures:
@@ -51,14 +54,14 @@ def play(installation, steps):
     return Outcome(failures, ledger.excused, counts.checked, counts.doubted, rows, "\n".join(site.transcript))
 
 
-def _find_failures(site, ledger, counts, steps):
+def _find_failures(site, ledger, counts, steps, unaudited):
     operator = Operator(site, ledger, counts)
     for number, step in enumerate((*steps, *_ENDING), start=1):
         operator.take(step)
         if surplus := list(ledger.find_surplus()):  # at once, because a later restore could hide it
             yield from surplus
             return
-        if number <= len(steps):
+        if unaudited < number <= len(steps):
             operator.auditor.check_status(has_waited=step == "wait")
         if operator.auditor.failures:
             for kind, detail in operator.auditor.failures:

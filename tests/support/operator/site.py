@@ -145,14 +145,6 @@ class Site:
         enabled = "SELECT enabled FROM subscriptions WHERE subscription_id = %s"
         return self.orbit_database.column(enabled, self.subscription_id) == [1]
 
-    @property
-    def has_replaced_subscription(self):
-        return self.orbit_database.column("SELECT COUNT(*) FROM subscriptions") != [1]
-
-    @property
-    def has_old_code(self):
-        return "old" in self.code.values()
-
     def make_result(self, key, application):
         """Submit a task and cancel it, which needs no worker. Return the ids of the task and its result."""
         credentials = json.loads(self._installation.credentials_file(application).read_text())

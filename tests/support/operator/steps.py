@@ -79,7 +79,7 @@ class Operator:
         """Hours pass."""
         for _ in range(2):  # a loop may pause in the middle of its work
             self._site.run_loops()
-        if self._site.is_receiving and not self._site.has_old_code:
+        if self._site.is_receiving:
             self._ledger.note_time_to_report()
         self._site.end_delays()
         self._site.settle()
@@ -99,7 +99,7 @@ class Operator:
                 is_done = code == 0
                 has_effect = is_done and "state=ACKED" not in output  # Orbit leaves that as it is, and says so
             if is_done:
-                self._ledger.note_discard(result, is_blind=way == "orbit" or self._site.has_old_code)
+                self._ledger.note_discard(result, is_blind=way == "orbit")
             if has_effect:
                 self._counts.note_discard(result.number, is_only_in_orbit=way == "orbit")
 
@@ -188,8 +188,7 @@ class Operator:
         """Load a backup of the receiver's database, and replay.
 
         The way `stopped` is the manual's. With `running`, the receiver is left running, and pauses. With `meddling`,
-        somebody also retries all refused results while the user's table is loaded, and the inbox is not. Nobody does
-        that with the old release, in which it doubles rows, as `upgrades.md` warns.
+        somebody also retries all refused results while the user's table is loaded, and the inbox is not.
         """
         if not self._backups:
             return
@@ -200,7 +199,7 @@ class Operator:
         self._run_loops()  # the fence is then higher than the backup's
         self._site.database.load({table: rows for table, rows in backup.items() if table < "receiver_"})
         self._site.run_loops()
-        if way == "meddling" and self._site.is_receiving and self._site.code["receiver"] != "old":
+        if way == "meddling" and self._site.is_receiving:
             self._site.run("receiver quarantine retry --all")
         self._site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
         self._observe()
@@ -243,7 +242,7 @@ class Operator:
             option, results = f"--task {chosen.task_id}", [chosen]
         process = self._site.run(f"receiver replay {option}")
         if option != "--missing" and ("applied=" in process.output or process.code == -signal.SIGKILL):
-            self._ledger.note_request(results, has_old_code=self._site.has_old_code)
+            self._ledger.note_request(results)
             if "skipped events" in process.output:
                 self._ledger.note_skipped(results)
 
