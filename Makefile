@@ -95,7 +95,7 @@ test-all: $(installed) ## Run the linters, every test, and the whole matrix
 test-failed: $(installed) ## Repeat only what has failed in test-all
 	@nox --session failed --report $(report)
 
-compat: $(installed) ## Check the programs and the data of each release
+compat: $(installed) ## Check the newest release's programs, and the data of all
 	@nox --session compat
 
 SEED ?= 1
@@ -103,9 +103,8 @@ SECONDS ?= 60
 ONLY ?=
 BESIDE ?=
 HISTORIES ?= 200
-# ONLY names faults of one kind of run. BESIDE names a release for some nodes and receivers; 0.6.0 cannot run flows,
-# and the imports need `once` of 0.8.0.
-HANDLER ?= $(if $(ONLY),orm,orm $(if $(BESIDE),,queued) app embedded $(if $(filter 63de22ce,$(BESIDE)),,flows separate-flows) $(if $(filter 63de22ce f4855225,$(BESIDE)),,imports))
+# ONLY names faults of one kind of run. BESIDE names the newest release, for some nodes and receivers.
+HANDLER ?= $(if $(ONLY),orm,orm queued app embedded flows separate-flows imports)
 
 chaos: $(installed) ## Let everything fail at random; SEED=7 SECONDS=300 HISTORIES=500
 	@for handler in $(HANDLER); do \

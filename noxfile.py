@@ -130,13 +130,13 @@ def docs(session: nox.Session) -> None:
 # It runs alone, because beside a second long session, its programs can miss their time limits.
 @nox.session(python=NEWEST_PYTHON, requires=["python({python})"])
 def compat(session: nox.Session) -> None:
-    """Check that the programs and the data of each release work with this tree."""
+    """Check that the newest release's programs, and the data of each release, work with this tree."""
     check_releases(session)
 
 
 @nox.session(python=NEWEST_PYTHON, requires=["python({python})"], allow_parallel=True, default=False, tags=["ci"])
 def compat_quick(session: nox.Session) -> None:
-    """Check the programs of the newest release, and the data of all."""
+    """Leave out the long tests, which have most of what earlier releases store for the optional features."""
     check_releases(session, "-m", IN_CI)
 
 

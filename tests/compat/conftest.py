@@ -6,7 +6,7 @@ import os
 import pytest
 
 from tests.compat.databases import database_for_embedded, new_database
-from tests.compat.releases import PROGRAMS, RELEASES, Tree, extract, for_programs
+from tests.compat.releases import NEWEST, PROGRAMS, RELEASES, Tree, extract
 
 
 @pytest.fixture(scope="session")
@@ -31,8 +31,9 @@ def tree_of(tmp_path_factory):
     return tree_of
 
 
-@pytest.fixture(scope="module", params=for_programs(RELEASES))
+@pytest.fixture(scope="module", params=[NEWEST])
 def release(request, tree_of):
+    """The newest release. A test of stored data names the earlier ones too, with `for_data`."""
     return tree_of(request.param)
 
 

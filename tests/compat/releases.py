@@ -1,4 +1,7 @@
-"""The releases that the working tree must stay compatible with, and how to run the code of each."""
+"""The releases, and how to run the code of each.
+
+The working tree must open the data of all of them. Only the newest one's programs must work, and run beside it.
+"""
 
 import functools
 import os
@@ -61,9 +64,9 @@ def since(first):
     return names[names.index(first) :]
 
 
-def for_programs(names):
-    """Return parameters for a check of these releases' programs. `.ci/run` only runs those of the newest."""
-    return [pytest.param(name, marks=() if name == NEWEST else pytest.mark.long) for name in names]
+def for_data(first):
+    """Return the parameters for a check of what the releases since `first` store. `.ci/run` only takes the newest."""
+    return [pytest.param(name, marks=() if name == NEWEST else pytest.mark.long) for name in since(first)]
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""A program with an App does today what it did with each release, and today's code takes over what it has stored."""
+"""An App does today what it did with the newest release, and today's code takes over what each release has stored."""
 
 import json
 import os
@@ -11,7 +11,7 @@ import pytest
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
 from tests.compat.databases import query
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_APP, PROGRAMS, TODAY, for_programs, since
+from tests.compat.releases import FIRST_WITH_APP, FIRST_WITH_CELERY, NEWEST, PROGRAMS, TODAY, for_data
 
 SHOP = PROGRAMS / "shop_app.py"
 RESULTS = "CREATE TABLE results (task_key VARCHAR(128), result VARCHAR(128))"
@@ -19,7 +19,7 @@ FINISHED = ("kept", "lost")
 ORDERS = (*FINISHED, "in-orbit", "in-outbox")
 OUTBOX = "SELECT operation_key, request, request_sha256, state, task_id, created_at FROM receiver_outbox ORDER BY 1"
 
-for_data = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_APP)), indirect=True)
+each_release = pytest.mark.parametrize("release", for_data(FIRST_WITH_APP), indirect=True)
 
 
 def prepare(shop):
@@ -35,11 +35,9 @@ def results(shop):
     return sorted(query(shop.inbox, "SELECT * FROM results"))
 
 
-@pytest.fixture(
-    scope="module", params=[*(pytest.param(name, marks=pytest.mark.long) for name in since(FIRST_WITH_APP)), "today"]
-)
+@pytest.fixture(scope="module", params=[pytest.param(NEWEST, marks=pytest.mark.long), "today"])
 def version(request, tree_of):
-    """The releases show that the programs only rely on what was released."""
+    """The release shows that the programs only rely on what was released."""
     return TODAY if request.param == "today" else tree_of(request.param)
 
 
@@ -101,26 +99,26 @@ def assert_each_order_has_run_once(shop):
     assert sorted(query(shop.inbox, "SELECT operation_key, task_id, state FROM receiver_outbox")) == sorted(in_orbit)
 
 
-@for_data
+@each_release
 def test_a_released_row_is_the_same_task_if_its_key_is_submitted_again(upgraded):
     _, seen = upgraded
     assert seen.again == ["placed"] * len(ORDERS) + ["refused"] * len(ORDERS)
     assert seen.outbox_afterwards == seen.outbox
 
 
-@for_data
+@each_release
 def test_tasks_that_waited_in_the_outbox_and_in_orbit_run_once(upgraded):
     assert_each_order_has_run_once(upgraded[0])
 
 
-@for_data
+@each_release
 def test_declaring_the_released_schedule_again_changes_nothing(upgraded):
     shop, seen = upgraded
     today = shop.show("orbit", "schedule", "show", "shop.report", "--show-payload")
     assert {name: today.get(name) for name in seen.schedule} == seen.schedule
 
 
-@for_data
+@each_release
 def test_a_replay_leads_to_the_chained_task_of_the_release(upgraded):
     """The outbox must recognise one of the two tasks. It has lost the other, as after a restore, so Orbit must."""
     shop, _ = upgraded
@@ -137,8 +135,25 @@ def test_a_replay_leads_to_the_chained_task_of_the_release(upgraded):
     assert_each_order_has_run_once(shop)
 
 
+@pytest.mark.parametrize("name", for_data(FIRST_WITH_CELERY))
+def test_a_result_that_the_release_had_no_function_for_is_stored(name, tree_of, mysql, tmp_path):
+    with Installation(tree_of(name), mysql, tmp_path) as shop:
+        shop.environ["RECEIVER_HANDLER"] = "shop_app:app"
+        prepare(shop)
+        shop.run(SHOP, "5:first")
+        shop.environ["RECEIVER_HANDLER"] = "shop:without_charges"
+        with shop.tree.start(shop.environ, "orbit", "worker", "shop_app:app"):
+            shop.run_until(1, "receiver_quarantine WHERE detail LIKE 'NoRoute%'", "receiver", "consume")
+
+        shop.upgrade()
+        shop.environ["RECEIVER_HANDLER"] = "shop_app:app"
+        shop.run("receiver", "migrate")
+        shop.run_until(2, "results", "receiver", "work")
+        assert results(shop) == results_of("first")
+
+
 @pytest.mark.long
-@for_data
+@each_release
 def test_orbit_dev_opens_the_folder_of_the_release(release, tmp_path):
     shutil.copy(SHOP, tmp_path)
     environ = {CACHE_VARIABLE: str(cache_root(os.environ))}

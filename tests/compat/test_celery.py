@@ -8,7 +8,7 @@ import pytest
 
 from tests.compat.databases import query
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_CELERY, PROGRAMS, for_programs, since
+from tests.compat.releases import FIRST_WITH_CELERY, PROGRAMS, for_data
 
 SHOP = PROGRAMS / "celery_shop.py"
 PLACES = ("in Orbit", "in the outbox")
@@ -36,7 +36,7 @@ ALL_DONE = (
     f" WHERE view.state IS NULL) = {len(PLACES)}"  # the distant tasks
 )
 
-pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_CELERY)), indirect=True)
+pytestmark = pytest.mark.parametrize("release", for_data(FIRST_WITH_CELERY), indirect=True)
 
 
 def send(shop, *names):

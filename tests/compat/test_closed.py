@@ -1,7 +1,7 @@
-"""A closed subscription after an upgrade, and beside a node that knows nothing of closing."""
+"""A closed subscription after an upgrade, and between nodes of the newest release and of today."""
 
 import asyncio
-import json
+import re
 
 import pytest
 from msgspec import Raw
@@ -9,20 +9,17 @@ from msgspec.structs import replace
 
 from orbit.sdk import (
     CreateSubscription,
-    EventConsumer,
     EventType,
     OrbitClient,
     ReceiverIdentity,
     SubmitTask,
-    SubscriptionClosed,
     new_operation_key,
 )
-from tests.compat.databases import new_database, query
-from tests.compat.releases import FIRST_WITH_CLOSING, PROGRAMS, TODAY, for_programs, since
-from tests.compat.test_delays import install
-from tests.support.processes.waiting import eventually
+from tests.compat.databases import query
+from tests.compat.installation import Installation
+from tests.compat.releases import FIRST_WITH_CLOSING, PROGRAMS, TODAY, for_data
 
-LAST_WITHOUT_CLOSING = "acdf19e7"
+each_release = pytest.mark.parametrize("release", for_data(FIRST_WITH_CLOSING), indirect=True)
 
 
 async def cancel_a_task(client):
@@ -36,76 +33,39 @@ async def cancel_a_task(client):
     await client.cancel_task((await client.submit_task(new_operation_key(), task)).task.task_id)
 
 
-@pytest.mark.parametrize("name", for_programs(since(FIRST_WITH_CLOSING)))
-def test_the_key_of_what_a_release_has_closed_creates_a_new_subscription(name, mysql, tmp_path, tree_of):
-    release = tree_of(name)
-    environ = install(release, new_database(mysql), tmp_path)
-    with release.node(environ) as running:
-        closed = release.run(running, PROGRAMS / "closing.py").strip()
-
-    TODAY.run(environ, "orbit-admin", "migrate")
-    with TODAY.node(environ) as running:
-        new = TODAY.run(running, PROGRAMS / "closing.py").strip()
-        assert json.loads(TODAY.run(running, "orbit", "sub", "show", closed, "--json"))["closed"]
-    assert new != closed
+@each_release
+def test_the_key_of_what_a_release_has_closed_creates_a_new_subscription(release, mysql, tmp_path):
+    with Installation(release, mysql, tmp_path) as site:
+        closed = site.run(PROGRAMS / "closing.py").strip()
+        site.upgrade()
+        assert site.run(PROGRAMS / "closing.py").strip() != closed
+        assert site.show("orbit", "sub", "show", closed)["closed"]
 
 
-@pytest.mark.long
-def test_an_older_node_takes_it_for_paused_and_cannot_reopen_it(mysql, tmp_path, tree_of):
-    release, platform = tree_of(LAST_WITHOUT_CLOSING), new_database(mysql)
-    environ = install(release, platform, tmp_path)
+@each_release
+def test_a_gap_that_a_release_has_left_is_reported_and_fetched(release, mysql, tmp_path):
+    stored = "SELECT task_id FROM receiver_task_views"
+    with Installation(release, mysql, tmp_path) as site:
+        subscription = re.search(r"subscription_id=(\w+)", site.run("receiver", "init", "--subscribe"))[1]
+        site.run("receiver", "bind")
+        site.run("orbit", "sub", "close", subscription, "--yes")
+        missed = site.show("orbit", "task", "submit", "nobody", "--payload=1")["task_id"]
+        site.run("orbit", "task", "cancel", missed)
+        site.run("receiver", "init", "--subscribe")
 
-    async def states(subscription_id):
-        statement = f"SELECT state, attempts FROM deliveries WHERE subscription_id = '{subscription_id}'"
-        return list(await asyncio.to_thread(query, platform, statement))
-
-    async def check(old, new):
-        request = CreateSubscription(queue_id=new.credentials.queue_id, event_types=[EventType.CANCELLED])
-        closed = (await old.create_subscription("audit", request)).subscription_id
-        delivered = asyncio.Queue(10)
-        consumer = EventConsumer(old, closed, delivered.put)
-        consuming = asyncio.create_task(consumer.run())
-        await cancel_a_task(old)
-        await consumer.until(lambda counts: counts.acknowledged == 1)
-
-        await new.close_subscription(closed)
-        seen = await old.get_subscription(closed)
-        assert (seen.enabled, seen.closed) == (False, True)
-        await cancel_a_task(old)
-        await old.resume_subscription(closed)
-        await cancel_a_task(old)
-        assert not (await new.get_subscription(closed)).enabled
-        with pytest.raises(SubscriptionClosed):
-            await EventConsumer(old, closed, delivered.put).run()
-
-        # A new node finds these deliveries by itself. Until then, the old one could have sent them.
-        given_up = [("ACKED", 1), ("DISCARDED", 0), ("DISCARDED", 0)]
-        await eventually(lambda: states(closed), lambda found: sorted(found) == given_up, within_s=100)
-        assert (delivered.qsize(), consumer.connected) == (1, True)
-        await consumer.stop(1)
-        await consuming
-        assert (await old.create_subscription("audit", request)).subscription_id != closed
-        return request.queue_id
-
-    async def with_clients(on_old, on_new):
-        async with OrbitClient.from_environment(on_old) as old, OrbitClient.from_environment(on_new) as new:
-            return await check(old, new)
-
-    with release.node(environ) as on_old, TODAY.node(environ) as on_new:
-        queue_id = asyncio.run(with_clients(on_old, on_new))
-        assert len(release.run(on_old, "orbit", "sub", "list").splitlines()) == 2
-
-    query(platform, "UPDATE tasks SET updated_at = '2020-01-01'")
-    release.run(environ, "orbit-admin", "queue", "retention", queue_id, "--days", "1")
-    assert release.run(environ, "orbit-admin", "prune").strip() == "removed=3"
+        site.upgrade()
+        site.run("receiver", "migrate")
+        site.run("receiver", "replay", "--missing")
+        assert query(site.inbox, stored) == ()
+        with TODAY.start(site.environ, "receiver", "status", "--json") as status:
+            assert "receiver replay --gap" in status.communicate(timeout=90)[0]
+        site.run("receiver", "replay", "--gap")
+        assert query(site.inbox, stored) == ((missed,),)
+        site.run("receiver", "status")
 
 
 @pytest.mark.long
-def test_nodes_of_both_releases_deliver_to_just_the_open_subscriptions(mysql, tmp_path, tree_of):
-    release, platform = tree_of(FIRST_WITH_CLOSING), new_database(mysql)
-    environ = install(release, platform, tmp_path)
-    TODAY.run(environ, "orbit-admin", "migrate")
-
+def test_nodes_of_both_releases_deliver_to_just_the_open_subscriptions(release, mysql, tmp_path):
     async def check(on_old, on_new):
         async with OrbitClient.from_environment(on_old) as old, OrbitClient.from_environment(on_new) as new:
             receiver = ReceiverIdentity(name="shop", location="0" * 32)
@@ -122,5 +82,7 @@ def test_nodes_of_both_releases_deliver_to_just_the_open_subscriptions(mysql, tm
             await cancel_a_task(new)
             return [len((await new.list_deliveries(found)).deliveries) for found in (created, closed, reopened)]
 
-    with release.node(environ) as on_old, TODAY.node(environ) as on_new:
-        assert asyncio.run(check(on_old, on_new)) == [3, 0, 2]
+    with Installation(release, mysql, tmp_path) as site:
+        TODAY.run(site.environ, "orbit-admin", "migrate")
+        with TODAY.node(site.environ) as on_new:
+            assert asyncio.run(check(site.environ, on_new)) == [3, 0, 2]

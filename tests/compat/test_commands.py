@@ -1,11 +1,11 @@
-"""A script sees today what it saw with each release, in the steps of programs/commands.py."""
+"""A script sees today what it saw with the newest release, in the steps of programs/commands.py."""
 
 import json
 import re
 
 import pytest
 
-from tests.compat.releases import NEWEST, TODAY, changed_copy, for_programs, since
+from tests.compat.releases import TODAY, changed_copy
 
 # The order of these commands' lines depends on ids and times.
 UNORDERED = ("list", "deliveries", "expired", "tail", "verify")
@@ -16,13 +16,6 @@ WITHOUT_STEPS = {
     "orbit dev",
     # It prints only a random key, whose "=" would make it the name of a field.
     "receiver make-key",
-}
-# For these commands, a later release has another order of fields, and holds. The changelog names them. They are still
-# compared with that release, so nothing can be added here for a change of the working tree.
-TASKS = {f"orbit task {name}" for name in ("submit", "show", "list", "cancel", "retry", "resolve", "history")}
-CONTRADICTED = {
-    "a225e8d": TASKS,
-    "a9db0ec": TASKS | {f"receiver {name}" for name in ("show task", "show event", "tail", "status", "verify")},
 }
 
 # A value in quotes can have spaces, also within a JSON document.
@@ -69,13 +62,8 @@ def refused(before, after):
     return set(before["accepted"]) - set(after["accepted"])
 
 
-def test_piped_fields_keep_their_positions(release, tree_of, observe):
-    before = observe(release, "commands.py")
-    found = moved_fields(before, observe(TODAY, "commands.py"))
-    excused = CONTRADICTED.get(release.root.name, set())
-    assert {line: how for line, how in found.items() if before["steps"][line]["command"] not in excused} == {}
-    released = moved_fields(before, observe(tree_of(NEWEST), "commands.py"))
-    assert excused == {before["steps"][line]["command"] for line in released}
+def test_piped_fields_keep_their_positions(release, observe):
+    assert moved_fields(observe(release, "commands.py"), observe(TODAY, "commands.py")) == {}
 
 
 def test_exit_codes_are_the_same(release, observe):
@@ -86,9 +74,8 @@ def test_probes_and_payloads_are_still_accepted(release, observe):
     assert refused(observe(release, "commands.py"), observe(TODAY, "commands.py")) == set()
 
 
-@pytest.mark.parametrize("name", for_programs(since("a9db0ec")))
-def test_a_running_receivers_handler_stores_the_same(name, tree_of, observe):
-    for tree in (tree_of(name), TODAY):
+def test_a_running_receivers_handler_stores_the_same(release, observe):
+    for tree in (release, TODAY):
         rows = observe(tree, "commands.py")["rows"]
         assert rows == ["CANCELLED", "FAILED BROKEN", "FAILED BROKEN", 'SUCCEEDED {"total":1.50}'], tree
 
@@ -101,24 +88,14 @@ def test_every_released_command_succeeds_in_a_step(release, observe):
 
 
 @pytest.mark.long
-def test_what_52492b9_refused_is_found(tree_of, observe):
-    found = refused(*(observe(tree_of(name), "commands.py") for name in ("a9db0ec", "52492b9")))
-    assert found >= {
-        "receiver --http: GET /readyz HTTP/1.1\r\n\r\n",
-        "node --metrics: GET /metrics HTTP/1.1\r\n\r\n",
-        "the payload {True: 3}",
-    }
-
-
-@pytest.mark.long
-def test_a_moved_field_and_a_changed_exit_code_are_found(tree_of, observe, tmp_path):
+def test_a_moved_field_and_a_changed_exit_code_are_found(release, observe, tmp_path):
     changed = changed_copy(
         tmp_path,
         ("orbit/cli/watch.py", '"handler", "key", "handler_version"', '"key", "handler", "handler_version"'),
         ("orbit/cli/run.py", "fail(str(error))", "fail(str(error), 3)"),
     )
     after = observe(changed, "commands.py", "tasks")
-    steps = observe(tree_of(NEWEST), "commands.py")["steps"]
+    steps = observe(release, "commands.py")["steps"]
     before = {"steps": {line: step for line, step in steps.items() if line in after["steps"]}}
 
     moved, codes = moved_fields(before, after), changed_codes(before, after)

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.compat.embedded import EmbeddedShop
-from tests.compat.releases import FIRST_WITH_ONCE, PROGRAMS, TODAY, for_programs, since
+from tests.compat.releases import PROGRAMS, TODAY
 from tests.compat.test_open_flows import UNFINISHED, UNSTORED, wait_for_none
 
 PROGRAM = PROGRAMS / "keyed_shop.py"
@@ -13,8 +13,6 @@ WAITING_FOR_A_HELD_KEY = (
     "SELECT COUNT(*) FROM orbit_tasks WHERE attempt_count = 0"
     " AND concurrency_key IN (SELECT concurrency_key FROM orbit_tasks WHERE state = 'RUNNING')"
 )
-
-pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_ONCE)), indirect=True)
 
 
 @pytest.mark.long

@@ -8,12 +8,12 @@ import pytest
 
 from tests.compat.databases import query
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_APP, PROGRAMS, for_programs, since
+from tests.compat.releases import FIRST_WITH_APP, PROGRAMS, for_data
 
 PYTHON = os.environ.get("SITE_PYTHON")
 """One with Django 6."""
 
-pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_APP)), indirect=True)
+pytestmark = pytest.mark.parametrize("release", for_data(FIRST_WITH_APP), indirect=True)
 
 
 def tell(site, *arguments):

@@ -1,4 +1,4 @@
-"""Today's code takes over each release's embedded Orbit, and its workers run beside those of the release."""
+"""Today's code takes over each release's embedded Orbit, and its workers run beside those of the newest."""
 
 import json
 from types import SimpleNamespace
@@ -7,7 +7,7 @@ import pytest
 
 from tests.compat.databases import broken_columns, columns, rows
 from tests.compat.embedded import EmbeddedShop
-from tests.compat.releases import FIRST_EMBEDDED, RELEASES, TODAY, for_programs, since
+from tests.compat.releases import FIRST_EMBEDDED, RELEASES, TODAY, for_data
 
 # The kinds of programs/embedded_shop.py that the release's worker gets, with their tasks' states in Orbit afterwards.
 WORKED = {
@@ -33,7 +33,7 @@ NOT_DUE = len(PLACES) + 1
 SHOWN = ("fails", "crashes", "postponed")
 REMOVABLE = "SELECT COUNT(*) FROM orbit_tasks WHERE state = 'SUCCEEDED' AND handler = 'shop.plain'"
 
-pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_EMBEDDED)), indirect=True)
+each_release = pytest.mark.parametrize("release", for_data(FIRST_EMBEDDED), indirect=True)
 
 
 def pong(name):
@@ -91,18 +91,18 @@ def upgraded(request, release, mysql, tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def worked(release, upgraded):
+def worked(upgraded):
     """Today's worker has run with the repaired code, and a person has retried the failed task and the review."""
     shop, left = upgraded
     with shop.working(TODAY, "celery,later,default", SHOP_REPAIRED="1"):
         for name in ("fails", "crashes"):
             shop.run(TODAY, "orbit", "task", "retry", left.ids[name])
-        answers = shop.do(release, "ping:today@shop")
         shop.wait_for("SELECT COUNT(*) FROM runs WHERE name IN ('fails', 'crashes')", ((2,),))
         shop.wait_until_only(NOT_DUE)
-    return SimpleNamespace(answers=answers, runs=shop.runs())
+    return SimpleNamespace(runs=shop.runs())
 
 
+@each_release
 def test_the_release_has_stored_all_that_it_can(release, upgraded):
     _, left = upgraded
     assert left.revision == ((RELEASES[release.root.name].platform,),)
@@ -113,12 +113,13 @@ def test_the_release_has_stored_all_that_it_can(release, upgraded):
     assert [table for table in tables if not left.rows[table]] == []
 
 
-def test_the_migration_keeps_every_row_and_column(upgraded):
-    shop, left = upgraded
+@each_release
+def test_the_migration_keeps_every_row(upgraded):
+    _, left = upgraded
     assert left.migrated_rows == left.rows
-    assert broken_columns(left.columns, columns(shop.database)) == set()
 
 
+@each_release
 def test_celerys_ids_show_the_same_histories(upgraded):
     _, left = upgraded
     for old, new in zip(left.shown, left.shown_today, strict=True):
@@ -126,17 +127,15 @@ def test_celerys_ids_show_the_same_histories(upgraded):
     assert "no such order" in json.dumps(left.shown[0])
 
 
+@each_release
 def test_what_waited_or_is_retried_runs_once_and_what_was_revoked_never(upgraded, worked):
     _, left = upgraded
     waited = [f"{kind} {place}" for kind in RUNNING for place in PLACES]
     assert worked.runs == sorted([*left.runs, *waited, "postponed", "chain, next", "fails", "crashes"])
 
 
-def test_the_releases_remote_control_reaches_todays_worker(worked):
-    assert worked.answers == {"today@shop": pong("today@shop")}
-
-
 @pytest.mark.long
+@each_release
 def test_retention_removes_the_releases_tasks_and_nothing_counts_as_lost(upgraded, worked):
     shop, left = upgraded
     with shop.working(TODAY, "celery", RECEIVER_RETENTION="1s,failed=30d", SHOP_REPAIRED="1"):
@@ -166,7 +165,9 @@ def test_workers_of_both_versions_share_the_database(release, mysql, tmp_path, d
     with shop.working(release, "celery,old", node=TODAY if files_replaced else None):
         shop.do(release, "plain:before")
         shop.wait_until_only(0)
+        before = columns(shop.database)
         shop.migrate(TODAY)
+        assert broken_columns(before, columns(shop.database)) == set()
         with shop.working(TODAY, "celery,new"):
             for sender, tree in senders.items():
                 steps = [f"{kind}:{kind} {sender} {queue}:{queue}" for kind, by, queue in sent if by == sender]

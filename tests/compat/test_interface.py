@@ -1,4 +1,4 @@
-"""Public names, signatures, commands and flags of each release are still there."""
+"""Public names, signatures, commands and flags of the newest release are still there."""
 
 import functools
 import json
@@ -8,7 +8,7 @@ from contextlib import suppress
 import griffe
 import pytest
 
-from tests.compat.releases import NEWEST, OLDEST, PROGRAMS, TODAY, changed_copy, extract
+from tests.compat.releases import OLDEST, PROGRAMS, TODAY, changed_copy, extract
 
 ALIASES = ("assignment_v1", "attempt_v1", "event", "history_v1", "http_v1", "worker_v1")
 PUBLIC = (
@@ -27,26 +27,6 @@ PUBLIC = (
     "receiver.testing",
     *(f"orbit.protocol.{name}" for name in ALIASES),
 )
-# The releases disagree about the fifth argument. Sandbox accepts both, which its signature cannot show.
-HANDLED = {"a225e8d": {"orbit.sandbox.stack.Sandbox.__init__: Positional parameter was moved: credentials_file"}}
-# Both were raised on purpose. test_upgrade.py shows that a subscription with the earlier window is found again.
-HANDLED["a9db0ec"] = {
-    f"orbit.protocol.limits.Limits.__init__: Parameter default was changed: {name}"
-    for name in ("delivery_batch", "window_default")
-}
-# That release marks it "Not public", and it needs two arguments whose classes no public module exports.
-HANDLED["52492b9"] = {"receiver.service.Receiver.for_command: Public object was removed: for_command"}
-# Without the argument it is still an hour, unless a longer attempt would be cut short by that.
-EVERYWHERE = {
-    f"orbit.sdk.{method}: Parameter default was changed: timeout_s"
-    for method in ("client.OrbitClient.submit", "schedules.ScheduleMethods.schedule")
-}
-# Without the argument the stored payload is still null. The new default only tells that from a None that is given.
-EVERYWHERE |= {
-    f"receiver.app.task.Task.{name}: Parameter default was changed: payload" for name in ("submit", "statement")
-}
-# The releases pass their `*arguments` on to Celery's method, which has always required it.
-EVERYWHERE |= {"receiver.celery.backend.Backend.mark_as_done: Parameter was added as required: result"}
 
 
 @functools.cache
@@ -108,7 +88,7 @@ def broken_inputs(old, new):
 
 
 def test_names_and_signatures(release):
-    broken = set(broken_names(release, TODAY)) - EVERYWHERE - HANDLED.get(release.root.name, set())
+    broken = list(broken_names(release, TODAY))
     assert not broken, "\n".join(broken)
 
 
@@ -141,8 +121,8 @@ def test_a_removed_name_and_a_removed_flag_are_found(release, reduced):
 
 
 @pytest.mark.long
-def test_a_change_for_celery_or_django_tasks_is_found(tree_of, reduced):
-    found = "\n".join(broken_names(tree_of(NEWEST), reduced))
+def test_a_change_for_celery_or_django_tasks_is_found(release, reduced):
+    found = "\n".join(broken_names(release, reduced))
     assert [name for name in ("joining", "Aborted", "get_result") if name not in found] == []
 
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.compat.databases import new_database, query
-from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_WEBHOOKS, PROGRAMS, TODAY, for_programs, since
+from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_WEBHOOKS, PROGRAMS, TODAY, for_data, since
 
 ALL_NEW = {"same": {"without content": ["new"], "with content": ["new"]}}
 ALL_KNOWN = {
@@ -14,7 +14,7 @@ ALL_KNOWN = {
     "bare": {"without content": ["duplicate"], "with content": ["duplicate"]},
 }
 
-pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_MESSAGES)), indirect=True)
+each_release = pytest.mark.parametrize("release", for_data(FIRST_WITH_MESSAGES), indirect=True)
 
 
 class Consumer:
@@ -48,6 +48,7 @@ def consumer(request, release, mysql):
     return consumer
 
 
+@each_release
 def test_today_knows_the_releases_messages(release, consumer):
     assert consumer.deliver(release, "same") == ALL_NEW
     consumer.migrate(TODAY)
@@ -63,6 +64,7 @@ def test_the_release_knows_todays_messages(release, consumer):
 
 
 @pytest.mark.long
+@each_release
 def test_today_prunes_only_the_releases_old_messages(release, consumer):
     consumer.deliver(release, "same")
     query(

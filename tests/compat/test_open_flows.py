@@ -1,4 +1,4 @@
-"""Today's code continues each release's open flows, encrypted tasks and schedule, also beside its workers."""
+"""Today's code continues each release's open flows, encrypted tasks and schedule, and works beside the newest."""
 
 import json
 from contextlib import ExitStack
@@ -8,7 +8,7 @@ import pytest
 from tests.compat.databases import columns, query, rows
 from tests.compat.embedded import EmbeddedShop
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_FLOWS, PROGRAMS, TODAY, for_programs, since
+from tests.compat.releases import FIRST_WITH_FLOWS, PROGRAMS, TODAY, for_data
 from tests.support.database.revealing import OLD_KEY, reveals
 
 PROGRAM = PROGRAMS / "open_flows.py"
@@ -48,9 +48,10 @@ IN_FIRST_QUEUE = (
     "SELECT COUNT(*) FROM orbit_tasks WHERE state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED')"
     " AND NOT INSTR(CONCAT(handler, handler_version), 'second') AND handler <> 'shop.report'"
 )
+DAILY = "SELECT entry_id, last_run_at, runs FROM receiver_beat WHERE name = 'daily'"
 IN_CHARGE = "SELECT value->>'$.worker' FROM receiver_state WHERE name = 'beat' AND value <> ''"
 
-pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_FLOWS)), indirect=True)
+each_release = pytest.mark.parametrize("release", for_data(FIRST_WITH_FLOWS), indirect=True)
 
 
 @pytest.fixture
@@ -106,6 +107,7 @@ def leave_open_flows(shop, tree):
     return sent | send(shop, tree, "in the outbox")
 
 
+@each_release
 def test_todays_worker_finishes_the_releases_open_flows(release, shop):
     sent = leave_open_flows(shop, release)
     shop.migrate(TODAY)
@@ -144,6 +146,7 @@ def test_each_flow_passes_through_workers_of_both_versions(release, shop, old, n
 
 
 @pytest.mark.long
+@each_release
 def test_a_retry_by_hand_continues_a_chord_that_has_failed_with_the_release(release, shop):
     sent = send(shop, release, "old", ["failed chord"])
     with shop.working(release, "first,second"):
@@ -156,35 +159,50 @@ def test_a_retry_by_hand_continues_a_chord_that_has_failed_with_the_release(rele
     assert shop.runs() == sorted([*notes(sent), "old, failed chord: [7, 2]"])
 
 
-def test_the_schedule_passes_to_todays_worker_and_back(release, shop):
-    def wait_for_runs_by(worker):
-        shop.wait_for(IN_CHARGE, ((worker,),))
-        ((before,),) = shop.sql("SELECT COALESCE(SUM(runs), 0) FROM receiver_beat")
-        shop.wait_for(f"SELECT SUM(runs) > {before} + 1 FROM receiver_beat", ((1,),))
+def with_beat(shop, tree):
+    return shop.working(tree, "first", RECEIVER_BEAT="1")
 
-    def worker(tree):
-        return shop.working(tree, "first", RECEIVER_BEAT="1")
 
-    daily = "SELECT entry_id, last_run_at, runs FROM receiver_beat WHERE name = 'daily'"
-    with ExitStack() as old, ExitStack() as new:
-        old.enter_context(worker(release))
-        wait_for_runs_by("release@shop")
-        (before,) = shop.sql(daily)
-        shop.migrate(TODAY)
-        new.enter_context(worker(TODAY))
-        shop.wait_for("SELECT COUNT(DISTINCT name) FROM orbit_worker_instances", ((2,),))
-        old.close()
-        wait_for_runs_by("today@shop")
-        old.enter_context(worker(release))
-        new.close()
-        wait_for_runs_by("release@shop")
-        ((sent,),) = shop.sql("SELECT SUM(runs) FROM receiver_beat")
-        shop.wait_for(f"SELECT COUNT(*) >= {sent} FROM runs", ((1,),))
-    assert shop.sql(daily) == (before,)
+def wait_for_runs_by(shop, worker):
+    shop.wait_for(IN_CHARGE, ((worker,),))
+    ((before,),) = shop.sql("SELECT COALESCE(SUM(runs), 0) FROM receiver_beat")
+    shop.wait_for(f"SELECT SUM(runs) > {before} + 1 FROM receiver_beat", ((1,),))
+
+
+@each_release
+def test_todays_worker_continues_the_releases_schedule(release, shop):
+    with with_beat(shop, release):
+        wait_for_runs_by(shop, "release@shop")
+    (before,) = shop.sql(DAILY)
+    shop.migrate(TODAY)
+    with with_beat(shop, TODAY):
+        wait_for_runs_by(shop, "today@shop")
+    assert shop.sql(DAILY) == (before,)
     assert shop.sql("SELECT SUM(runs) FROM receiver_beat") == shop.sql("SELECT COUNT(*) FROM receiver_outbox")
 
 
 @pytest.mark.long
+def test_the_schedule_passes_to_todays_worker_and_back(release, shop):
+    with ExitStack() as old, ExitStack() as new:
+        old.enter_context(with_beat(shop, release))
+        wait_for_runs_by(shop, "release@shop")
+        (before,) = shop.sql(DAILY)
+        shop.migrate(TODAY)
+        new.enter_context(with_beat(shop, TODAY))
+        shop.wait_for("SELECT COUNT(DISTINCT name) FROM orbit_worker_instances", ((2,),))
+        old.close()
+        wait_for_runs_by(shop, "today@shop")
+        old.enter_context(with_beat(shop, release))
+        new.close()
+        wait_for_runs_by(shop, "release@shop")
+        ((sent,),) = shop.sql("SELECT SUM(runs) FROM receiver_beat")
+        shop.wait_for(f"SELECT COUNT(*) >= {sent} FROM runs", ((1,),))
+    assert shop.sql(DAILY) == (before,)
+    assert shop.sql("SELECT SUM(runs) FROM receiver_beat") == shop.sql("SELECT COUNT(*) FROM receiver_outbox")
+
+
+@pytest.mark.long
+@each_release
 def test_a_replay_of_the_releases_results_sends_no_step_again(release, mysql, tmp_path):
     """After a restore, a separate Orbit can only recognise the steps by their keys."""
     at_rest = f"DUAL WHERE ({UNFINISHED}) = 0"

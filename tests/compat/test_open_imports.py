@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.compat.embedded import EmbeddedShop
-from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_ONCE, PROGRAMS, TODAY, for_programs, since
+from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_ONCE, PROGRAMS, TODAY, for_data, since
 from tests.compat.test_open_flows import SECRET, UNFINISHED, UNSTORED, tables_with_the_secret, wait_for_none
 from tests.support.database.revealing import OLD_KEY
 
@@ -36,7 +36,7 @@ BATCHES = {"plain": list(FIRST_HALVES), SECRET: ["retried", "helped", "whole", "
 FAILED = "SELECT task_id FROM orbit_tasks WHERE state IN ('FAILED', 'NEEDS_REVIEW') ORDER BY task_id"
 OPEN = "SELECT COUNT(*) FROM orbit_tasks WHERE state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED', 'NEEDS_REVIEW')"
 
-pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_ONCE)), indirect=True)
+each_release = pytest.mark.parametrize("release", for_data(FIRST_WITH_ONCE), indirect=True)
 
 
 @pytest.fixture(params=["django,sqlalchemy", pytest.param("sqlalchemy", marks=pytest.mark.long)])
@@ -106,6 +106,7 @@ def forms_of_values(shop):
     return {value[0] for value in values if isinstance(value, list)}
 
 
+@each_release
 def test_todays_worker_finishes_the_releases_open_imports(release, orms, batches, shop):
     leave_half_done(shop, orms, batches, release)
     assert forms_of_values(shop) >= {"dict", "list", "tuple", "json", "encrypted"}

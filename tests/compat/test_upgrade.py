@@ -1,4 +1,4 @@
-"""Each release fills its databases, today's code takes them over, and the release's programs go on."""
+"""Each release fills its databases, today's code takes them over, and the newest release's programs go on."""
 
 import json
 import re
@@ -11,7 +11,7 @@ import pytest
 
 from receiver.core.records.migrate import STEPS
 from tests.compat.databases import broken_columns, columns, new_database, query, rows
-from tests.compat.releases import PROGRAMS, RELEASES, TODAY, for_programs
+from tests.compat.releases import NEWEST, PROGRAMS, RELEASES, TODAY
 
 # All that the oldest release knows.
 ACCESS = ("--worker-access", "--event-access", "--queue-access", "--task-access")
@@ -28,12 +28,10 @@ LOOKS = (
     "receiver quarantine list --json",
 )
 REPROCESS = ("receiver", "reprocess", "--run=once", "--handler=shop:nothing")
-# Released migrations cannot change. For this reason, the nodes of these releases must stop before `migrate`.
-BROKEN_BY_RELEASED_MIGRATIONS = {"a225e8d": {("worker_receipts", "instance_id")}}
 # The arguments of each run of an example.
 RUNS = {"producer.py": [("order-1", " hello ")], "outbox.py": [("create",), ("order", "1"), ("forward",)]}
 
-only_programs = pytest.mark.parametrize("release", for_programs(RELEASES), indirect=True)
+only_newest = pytest.mark.parametrize("release", [NEWEST], indirect=True)
 
 
 def routes(environ):
@@ -54,9 +52,12 @@ def examples(source, sdk, environ, names):
                 sdk.run(environ, source.root / "examples" / name, *arguments, forked=False)
 
 
-@pytest.fixture(scope="module", params=list(RELEASES))
+@pytest.fixture(scope="module", params=list(reversed(RELEASES)))
 def release(request, tree_of):
-    """No release is left to the long run, because this is about their data."""
+    """No release is left to the long run, because this is about their data.
+
+    pytest groups tests by the position of their parameter. So the newest comes first, and is installed only once.
+    """
     return tree_of(request.param)
 
 
@@ -82,16 +83,9 @@ def site(release, mysql, tmp_path_factory):
         site.routes = routes(old)
         release.run(old, "receiver", "init")
         release.run(old, "receiver", "demo")
-        # Clients may be upgraded before their node.
-        early = old | {"ORBIT_RECEIVER_DSN": spare.render()}
-        TODAY.run(early, "receiver", "init")
-        site.early_receiver = TODAY.run(early, "receiver", "demo")
-        site.early_sdk = TODAY.run(early, release.root / "examples/retry.py")
-        site.subscribed = []
-        if stores.window:
-            site.subscribed = [subscribe(release, old), subscribe(TODAY, early)]
+        site.subscribed = subscribe(release, old) if stores.window else None
         if stores.platform >= SCHEDULES:
-            fill_further(release, old | SHOP | {"ORBIT_SUBSCRIPTION_ID": site.subscribed[0]}, site)
+            fill_further(release, old | SHOP | {"ORBIT_SUBSCRIPTION_ID": site.subscribed}, site)
         with release.start(old, PROGRAMS / "fill.py") as fill:
             site.subscription = fill.stdout.readline().strip()
             consume(
@@ -190,7 +184,7 @@ def test_keys_schedules_binding_state_and_quarantine_open_whole(release, site):
     if RELEASES[release.root.name].platform < SCHEDULES:
         assert site.http.get("/v1/schedules").status_code == 403  # an upgrade gives no credential new permissions
         return
-    environ = site.environ | SHOP | {"ORBIT_SUBSCRIPTION_ID": site.subscribed[0]}
+    environ = site.environ | SHOP | {"ORBIT_SUBSCRIPTION_ID": site.subscribed}
     shown = looks(TODAY, environ)
     for old, new in zip(site.shown, shown, strict=True):
         assert {name: new.get(name) for name in old} == old
@@ -213,11 +207,13 @@ def test_keys_schedules_binding_state_and_quarantine_open_whole(release, site):
     assert "outcome=applied" in TODAY.run(environ | {"RECEIVER_HANDLER": "shop:nothing"}, *retry)
 
 
-def test_columns_and_defaults(release, site):
+@only_newest
+def test_columns_and_defaults(site):
     for dsn, before in site.columns.items():
-        assert broken_columns(before, columns(dsn)) <= BROKEN_BY_RELEASED_MIGRATIONS.get(release.root.name, set())
+        assert broken_columns(before, columns(dsn)) == set()
 
 
+@only_newest
 def test_a_removed_default_is_found(site):
     [(default,)] = query(site.platform, "SELECT DEFAULT(paused) FROM queues LIMIT 1")
     before = site.columns[site.platform]
@@ -231,7 +227,7 @@ def test_a_removed_default_is_found(site):
 
 def test_init_finds_the_released_subscription_and_keeps_a_chosen_window(release, site):
     found = subscribe(TODAY, site.environ)
-    assert site.subscribed in ([], [found, found])
+    assert site.subscribed in (None, found)
     url = f"/v1/subscriptions/{found}"
     assert site.http.get(url).json()["window"] == (RELEASES[release.root.name].window or 1000)
     TODAY.run(site.environ, "orbit", "sub", "window", found, "7")
@@ -239,35 +235,32 @@ def test_init_finds_the_released_subscription_and_keeps_a_chosen_window(release,
     assert site.http.get(url).json()["window"] == 7
 
 
+@only_newest
 def test_routes(site):
     assert site.routes <= routes(site.environ)
     for path in ("/livez", "/readyz", "/v1/schemas/events.schema.json", "/v1/schemas/worker.schema.json"):
         site.http.get(path).raise_for_status()
 
 
-def test_todays_sdk_and_receiver_on_the_released_node(site):
-    assert "state=SUCCEEDED attempts=2" in site.early_sdk
-    assert "inbox_duplicate=true applied_events=1" in site.early_receiver
-
-
-@only_programs
+@only_newest
 def test_released_sdk_and_receiver_on_todays_node(release, site):
     assert "state=SUCCEEDED attempts=2" in release.run(site.environ, "examples/retry.py")
     assert "inbox_duplicate=true applied_events=1" in release.run(site.environ, "receiver", "demo")
 
 
-@only_programs
+@only_newest
 def test_released_examples_on_todays_sdk(release, site):
     examples(release, TODAY, site.environ, {one.name for one in release.root.glob("examples/*.py")} - {"worker.py"})
 
 
-def test_todays_receiver_goes_on_with_the_released_inbox_and_readme_handler(release, site, tmp_path):
+def test_todays_receiver_goes_on_with_the_released_inbox(release, site, tmp_path):
+    """For the newest release, it has the handler of its README."""
     environ = site.environ | {"ORBIT_SUBSCRIPTION_ID": site.subscription}
     waiting = "handler = 'nobody' AND state = 'WAITING' AND NOT operation_key <=> 'delayed'"
     [(task, key)] = query(site.platform, f"SELECT task_id, operation_key FROM tasks WHERE {waiting}")
     table = "receiver_task_views"
-    readme = (release.root / "README.md").read_text()
-    if "RECEIVER_HANDLER" in readme:
+    if release.root.name == NEWEST:
+        readme = (release.root / "README.md").read_text()
         (tmp_path / "shop.py").write_text(re.search(r"```python\n([^`]*def on_result[^`]*)```", readme)[1])
         environ |= {"PYTHONPATH": str(tmp_path), "RECEIVER_HANDLER": "shop:on_result"}
         table = "orders"

@@ -1,4 +1,4 @@
-"""What the manuals since 0.9.0 promise about functions without keys. All tasks share a database and a worker.
+"""What the manual promises about functions without keys. All tasks share a database and a worker.
 
 An outcome is a task's last state, followed by its rows.
 """
@@ -9,9 +9,15 @@ import pytest
 
 from orbit.protocol.celery_names import OTHER_QUEUE_HANDLER
 from tests.compat.embedded import EmbeddedShop
-from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_SETTINGS, FIRST_WITH_WEBHOOKS, PROGRAMS, TODAY
+from tests.compat.releases import (
+    FIRST_WITH_CLOSING,
+    FIRST_WITH_SETTINGS,
+    PROGRAMS,
+    TODAY,
+    for_data,
+)
 
-IN_BOTH = {
+PROMISED = {
     # A whole task is retried without a review, and that of an app also after an exception.
     "whole_task": "SUCCEEDED booked",
     "whole_task_in_app": "SUCCEEDED booked",
@@ -32,23 +38,11 @@ IN_BOTH = {
     "first_time_retried": "SUCCEEDED booked",
     "first_time_in_two_places": "FAILED booked",
     "first_time_in_except": "FAILED",
-}
-IN_0_9 = IN_BOTH | {
-    # Two functions share one receipt, so the second is skipped.
-    "other_after_crash": "SUCCEEDED reserved",
-    # It gets its own if either call is in an `except` block.
+    # The first function was called in an `except` block that has asked for the retry.
     "bare_retry": "SUCCEEDED booked failure",
     "retryable_in_app": "SUCCEEDED booked failure",
-    "retry_after_block": "SUCCEEDED booked failure",
-    "crash_after_helper": "SUCCEEDED booked failure",
-    # It also does in a retry that the task or an operator has asked for.
     "helper_in_thread": "SUCCEEDED booked failure",
-    "other_after_retry": "SUCCEEDED booked reserved",
-    "other_after_operator": "SUCCEEDED booked reserved",
-}
-IN_0_10 = IN_BOTH | {
     # In any other case, the second function waits for a review.
-    "bare_retry": "NEEDS_REVIEW failure",
     "retry_after_block": "NEEDS_REVIEW failure",
     "crash_after_helper": "NEEDS_REVIEW failure",
     "other_after_crash": "NEEDS_REVIEW reserved",
@@ -57,9 +51,9 @@ IN_0_10 = IN_BOTH | {
     # An operator resolves the task, or gives a key to the function that has not run.
     "resolved": "SUCCEEDED reserved",
     "key_for_other": "SUCCEEDED booked reserved",
-    # A new key runs a function again, and after a rename, another function can be skipped.
-    "key_for_committed": "SUCCEEDED booked booked",
-    "other_after_rename": "SUCCEEDED saved",
+    # A function that gets a key, or another one after a rename, waits for a review too.
+    "key_for_committed": "NEEDS_REVIEW booked",
+    "other_after_rename": "NEEDS_REVIEW saved",
     # Without a deploy, a function can also be called with a key.
     "with_and_without_key": "SUCCEEDED booked booked reserved",
     "key_in_retry": "SUCCEEDED booked reserved",
@@ -68,15 +62,8 @@ IN_0_10 = IN_BOTH | {
     "warned": "SUCCEEDED booked logged",
     "two_in_a_row": "FAILED reserved",
 }
-# docs/upgrades.md explains these, and where 0.10.0 differs from 0.9.0.
-CORRECTED = {
-    "bare_retry": IN_0_9["bare_retry"],
-    "key_for_committed": "NEEDS_REVIEW booked",
-    "other_after_rename": "NEEDS_REVIEW saved",
-}
-TODAYS = IN_0_9 | IN_0_10 | CORRECTED
-# Its receipts do not say where `once` was called.
-IN_0_11 = TODAYS | {"key_in_retry": "NEEDS_REVIEW reserved"}
+# The receipts of 0.11.0 do not say where `once` was called.
+AFTER_0_11 = PROMISED | {"key_in_retry": "NEEDS_REVIEW reserved"}
 
 WAITING_FOR_DEPLOY = {
     "renamed",
@@ -139,24 +126,13 @@ def run_tasks(tree, mysql, folder, names, *, deployed=None):
 
 
 def test_the_promises_hold_today(mysql, tmp_path):
-    outcomes, has_warned = run_tasks(TODAY, mysql, tmp_path, TODAYS)
-    assert outcomes == TODAYS
+    outcomes, has_warned = run_tasks(TODAY, mysql, tmp_path, PROMISED)
+    assert outcomes == PROMISED
     assert has_warned
 
 
-@pytest.mark.parametrize("release", [FIRST_WITH_SETTINGS], indirect=True)
+@pytest.mark.parametrize("release", [FIRST_WITH_SETTINGS, *for_data(FIRST_WITH_CLOSING)], indirect=True)
 def test_todays_worker_decides_by_the_releases_notes(release, mysql, tmp_path):
+    expected = AFTER_0_11 if release.root.name == FIRST_WITH_SETTINGS else PROMISED
     outcomes, _ = run_tasks(release, mysql, tmp_path, WAITING_FOR_DEPLOY, deployed=TODAY)
-    assert outcomes == {name: IN_0_11[name] for name in WAITING_FOR_DEPLOY}
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("release", "expected", "warns"),
-    [(FIRST_WITH_MESSAGES, IN_0_9, False), (FIRST_WITH_WEBHOOKS, IN_0_10, True), (FIRST_WITH_SETTINGS, IN_0_11, True)],
-    indirect=["release"],
-)
-def test_a_release_kept_its_promises(release, expected, warns, mysql, tmp_path):
-    outcomes, has_warned = run_tasks(release, mysql, tmp_path, expected)
-    assert outcomes == expected
-    assert has_warned == warns
+    assert outcomes == {name: expected[name] for name in WAITING_FOR_DEPLOY}

@@ -17,14 +17,9 @@ from shell import DEADLINE_S, Shell, sql, until
 
 from orbit import sdk
 
-if hasattr(sdk, "SubmitTask"):
-    http = sdk
-else:
-    from orbit.protocol import http_v1 as http
-
 PLATFORM, INBOX = "ORBIT_MYSQL_DSN", "ORBIT_RECEIVER_DSN"
 SCOPE = "--application shop --namespace shop --environment test --queue orders"
-ACCESS = "--worker-access --event-access --queue-access --task-access"
+ACCESS = "--worker-access --event-access --queue-access --task-access --schedule-access"
 LISTENING = r"monitoring.*address\W+127\.0\.0\.1:(\d+)\D"
 PROBES = (
     "GET /readyz HTTP/1.1\r\n\r\n",
@@ -35,6 +30,7 @@ PROBES = (
     "GET /metrics HTTP/1.0\r\n\r\n",
 )
 PAGE = "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"
+LIVEZ = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 key = sdk.new_worker_message_id
 accepted = []
@@ -62,8 +58,8 @@ def done(process):
 
 async def subscribe(operation_key=None):
     async with sdk.OrbitClient.from_environment(os.environ) as client:
-        types = [http.EventType[name] for name in ("SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW")]
-        request = http.CreateSubscription(queue_id=client.credentials.queue_id, event_types=types, attempt_budget=1)
+        types = [sdk.EventType[name] for name in ("SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_REVIEW")]
+        request = sdk.CreateSubscription(queue_id=client.credentials.queue_id, event_types=types, attempt_budget=1)
         print((await client.create_subscription(operation_key or key(), request)).subscription_id)
 
 
@@ -126,18 +122,14 @@ def install(sh):
     sh("receiver verify # without tables")
     sh("orbit-admin migrate")
     sh("orbit-admin bootstrap # without options")
-    schedules = " --schedule-access" if sh.has("orbit-admin bootstrap --schedule-access") else ""
-    sh.values["access"] = ACCESS + schedules
     for comment in ("", " # the file exists"):
-        sh(f"orbit-admin bootstrap {SCOPE} $access --output $folder/credentials.json{comment}")
+        sh(f"orbit-admin bootstrap {SCOPE} {ACCESS} --output $folder/credentials.json{comment}")
     credentials = sh.folder / "credentials.json"
     sh.values["queue"] = json.loads(credentials.read_text())["queue_id"]
-    sh.values["metrics"] = "--metrics 127.0.0.1:0" if sh.has("orbit serve --metrics") else ""
-    node = sh.start("orbit serve --listen 127.0.0.1:0 $metrics")
+    node = sh.start("orbit serve --listen 127.0.0.1:0 --metrics 127.0.0.1:0")
     os.environ.update(ORBIT_URL=node["orbit_listening"], ORBIT_CREDENTIALS_FILE=str(credentials))
     probe("node", os.environ["ORBIT_URL"].rpartition(":")[2])
-    if sh.values["metrics"]:
-        probe("node --metrics", node.says(LISTENING))
+    probe("node --metrics", node.says(LISTENING))
     sh("receiver init")
     sh("receiver init # again")
     sh("receiver migrate --check")
@@ -209,14 +201,12 @@ def subscriptions(sh):
     sh("orbit sub deliveries $held # expired")
     sh("orbit sub grant $first --attempts 1")
     sh("orbit sub grant $unknown --attempts 1")
-    if sh("orbit sub discard $second"):
-        sh("orbit sub deliveries $held --state discarded")
+    sh("orbit sub discard $second")
+    sh("orbit sub deliveries $held --state discarded")
     sh("orbit sub grant-expired $held --attempts 1")
 
 
 def closing(sh):
-    if "orbit sub close" not in sh.commands:
-        return
     sh.values["retired"] = done(sh.program(subscribe, "retired"))
     sh("orbit sub close $retired # without a terminal")
     for end in ("", " # again", " --json"):
@@ -230,23 +220,16 @@ def closing(sh):
 
 
 def dashboard(sh):
-    if "receiver dashboard" not in sh.commands:
-        return
     sh("receiver dashboard --page 127.0.0.1:0 --page-buttons # without a token")
     running = sh.start("receiver dashboard --page 127.0.0.1:0", RECEIVER_HANDLER="is.not:imported")
-    probe("receiver dashboard", running.says(r"url\W+http://127\.0\.0\.1:(\d+)\D"), [PAGE])
-    assert f"receiver dashboard: {PAGE}" in accepted
+    probe("receiver dashboard", running.says(r"url\W+http://127\.0\.0\.1:(\d+)\D"), [PAGE, LIVEZ])
+    assert {f"receiver dashboard: {request}" for request in (PAGE, LIVEZ)} <= set(accepted)
     running.stop()
 
 
 def receiver(sh):
     subscription = os.environ["ORBIT_SUBSCRIPTION_ID"] = sh.values["consumed"]
     sql(INBOX, "CREATE TABLE results (state TEXT, error_code TEXT, result TEXT)")
-    if not sh.has("receiver quarantine list"):
-        running = sh.start("receiver consume")
-        until(lambda: len(deliveries(subscription, "ACKED")) == 5, "acknowledgements")
-        running.stop()
-        return
 
     # Two views have their task's version from another event, so the real events are refused.
     other = "f" * 32
@@ -272,20 +255,18 @@ def receiver(sh):
     sh("receiver quarantine show $unknown")
     sh("receiver quarantine retry $refused # still refused")
     sql(INBOX, f"DELETE FROM receiver_task_views WHERE last_event_id = '{other}'")
-    if sh.has("receiver quarantine show --show-error"):
-        sh("receiver quarantine show $refused --show-error # without an exception")
-        sh("receiver quarantine retry $refused # the handler fails", RECEIVER_HANDLER="shop:broken")
-        sh("receiver quarantine list # with a cause")
-        sh("receiver quarantine show $refused --show-error")
-        sh("receiver quarantine show $refused --show-error --json")
+    sh("receiver quarantine show $refused --show-error # without an exception")
+    sh("receiver quarantine retry $refused # the handler fails", RECEIVER_HANDLER="shop:broken")
+    sh("receiver quarantine list # with a cause")
+    sh("receiver quarantine show $refused --show-error")
+    sh("receiver quarantine show $refused --show-error --json")
     sh("receiver quarantine retry $refused $unwanted")
     sh("receiver quarantine discard $unwanted --delivery")
     sh("receiver quarantine discard $unknown")
     sh("receiver quarantine grant --all --attempts 1")
     sh("receiver consume --page 127.0.0.1:0 --page-buttons # without a token")
     running = sh.start("receiver consume")
-    # The unwanted result was stored before its discard. Up to 0.12.0, its delivery was discarded all the same.
-    until(lambda: len(deliveries(subscription, "ACKED") + deliveries(subscription, "DISCARDED")) == 5, "the deliveries")
+    until(lambda: len(deliveries(subscription, "ACKED")) == 5, "acknowledgements")
     running.stop()
     rows.extend(sql(INBOX, "SELECT CONCAT_WS(' ', state, error_code, result) AS one FROM results ORDER BY one"))
 
@@ -323,30 +304,38 @@ def receiver(sh):
         sh(f"receiver prune --older-than 1d --tasks{flag}", ORBIT_RECEIVER_PRUNE_DSN=os.environ[INBOX])
 
 
+def gap(sh):
+    own = {"RECEIVER_NAME": "reopened", "RECEIVER_HANDLER": None, "ORBIT_SUBSCRIPTION_ID": None}
+    sh.values["reopened"] = sh("receiver init --subscribe # to be closed", **own)["subscription_id"]
+    sh("orbit sub close $reopened --yes")
+    sh.values["missed"] = sh("orbit task submit nobody --payload 1 --key missed")["task_id"]
+    sh("orbit task cancel $missed")
+    assert sh("receiver init --subscribe # closed", **own)["subscription_id"] == sh.values["reopened"]
+    assert sh("receiver verify --platform # with a gap", **own).code == 1
+    sh("receiver replay --gap --dry-run", **own)
+    assert sh("receiver replay --gap", **own)["applied"] == "1"
+    sh("orbit sub deliveries $reopened")
+
+
 def worker(sh):
-    if sh.has("orbit worker"):
-        sh("orbit worker shop:absent")
-        running = sh.start("orbit worker shop:runner")
-        sh("orbit task submit echo --payload 1 --wait")
-        running.stop()
-    if "receiver work" in sh.commands:
-        sh("receiver work shop:runner # not an App", RECEIVER_HANDLER=None)
-        running = sh.start("receiver work shop:app --concurrency 1", RECEIVER_HANDLER=None)
-        sh("orbit task submit double --payload 1 --wait --show-result")
-        sh.values["crashed"] = sh("orbit task submit double --payload null --wait")["task_id"]
-        running.stop()
-        sh("orbit task show $crashed")
-        sh("orbit task list --cause TypeError")
-    if hasattr(sdk.OrbitClient, "submit"):
-        payloads = ({True: 3}, {False: 3}, {None: 3}, {1: 3}, {1.5: 3})
-        accepted.extend(f"the payload {one}" for one in payloads if sh.program(submit, one).wait().code == 0)
+    sh("orbit worker shop:absent")
+    running = sh.start("orbit worker shop:runner")
+    sh("orbit task submit echo --payload 1 --wait")
+    running.stop()
+    sh("receiver work shop:runner # not an App", RECEIVER_HANDLER=None)
+    running = sh.start("receiver work shop:app --concurrency 1", RECEIVER_HANDLER=None)
+    sh("orbit task submit double --payload 1 --wait --show-result")
+    sh.values["crashed"] = sh("orbit task submit double --payload null --wait")["task_id"]
+    running.stop()
+    sh("orbit task show $crashed")
+    sh("orbit task list --cause TypeError")
+    payloads = ({True: 3}, {False: 3}, {None: 3}, {1: 3}, {1.5: 3})
+    accepted.extend(f"the payload {one}" for one in payloads if sh.program(submit, one).wait().code == 0)
 
 
 def outbox(sh):
     sh("receiver quarantine redeliver")
     sh("receiver dismiss")
-    if not sh.has("receiver outbox list"):
-        return
     for name in ("retried", "discarded"):
         row = f"'{name}', '', 'work', '{{}}', 2, '', NULL, 'refused', NULL, NULL, 'why', '2026-01-01', '2026-01-01'"
         sql(INBOX, f"INSERT INTO receiver_outbox VALUES ({row})")
@@ -362,15 +351,13 @@ def outbox(sh):
 async def receive(message_key):
     from sqlalchemy import create_engine
 
-    from receiver import first_time  # only some versions can
+    from receiver import first_time
 
     with create_engine(os.environ[INBOX].replace("mysql://", "mysql+pymysql://")).begin() as connection:
         print(first_time(connection, source="bank", key=message_key, content="paid"))
 
 
 def messages(sh):
-    if "receiver show message" not in sh.commands:
-        return
     assert done(sh.program(receive, "evt_1")) == "True"
     sh("receiver show message evt_1")
     sh("receiver show message evt_1 --source bank")
@@ -395,8 +382,6 @@ def schedules(sh):
 
 
 def administration(sh):
-    if not sh.has("orbit-admin credentials list"):
-        return
     for kind in ("application", "namespace"):
         sh(f"orbit-admin {kind} create other")
         sh(f"orbit-admin {kind} list")
@@ -417,15 +402,13 @@ def administration(sh):
 
 
 async def send(kind):
-    import embedded_shop  # only some versions can
+    import embedded_shop
 
     print(embedded_shop.send(kind, kind))
 
 
 def embedded(sh):
     """Celery's tasks, in a database of their own. At the end, its Orbit becomes a separate one."""
-    if not sh.has("receiver init --embedded"):
-        return
     for name in ("ORBIT_URL", "ORBIT_CREDENTIALS_FILE", "ORBIT_SUBSCRIPTION_ID", "RECEIVER_HANDLER", PLATFORM):
         os.environ.pop(name, None)
     sh("receiver init --embedded # it has had a separate Orbit")
@@ -441,10 +424,9 @@ def embedded(sh):
     sh("orbit task history $retries")
     sh("receiver show task $retries")
     sh("receiver status # embedded")
-    if "receiver tasks" in sh.commands:
-        sh("receiver tasks")
-        sh("orbit queue pause -Q celery")
-        sh("orbit queue resume -Q celery")
+    sh("receiver tasks")
+    sh("orbit queue pause -Q celery")
+    sh("orbit queue resume -Q celery")
     sh("receiver quarantine resubmit --all", RECEIVER_HANDLER="embedded_shop:app")
     sh("receiver init --separate")
     sh("orbit-admin adopt # with other tables", ORBIT_MYSQL_DSN=os.environ[INBOX])
@@ -460,7 +442,7 @@ def main():
         for name in ("held", "consumed"):
             sh.values[name] = done(sh.program(subscribe))
         parts = (tasks, queues, subscriptions, closing, receiver, dashboard, outbox, messages, worker, schedules)
-        for part in (*parts, administration, embedded):
+        for part in (*parts, gap, administration, embedded):
             part(sh)
             if part.__name__ in sys.argv[1:]:
                 break

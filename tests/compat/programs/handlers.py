@@ -23,28 +23,7 @@ from sqlalchemy.dialects import mysql
 
 from orbit.mysql.errors import DatabaseError, StatementFailed
 from orbit.sdk import Event
-
-try:
-    from receiver.testing import apply
-except ImportError:
-    from orbit.mysql.dsn import DSN
-    from orbit.mysql.lane import Lane
-    from receiver.handler import call_handler
-    from receiver.inbox.store import Store  # isort: skip
-    from receiver.install import init  # isort: skip
-
-    async def apply(handler, event, *, dsn, timeout_s):
-        """Do what `receiver.testing` does in later releases."""
-        dsn = DSN.parse(dsn, source="dsn")
-        if not sql(INBOX, "SHOW TABLES LIKE 'receiver_inbox'"):
-            await init(dsn)
-        lane = Lane(dsn, name="compat")
-        try:
-            store = Store(lane, consumer_name="c", queue_id=event.queue_id, on_result=partial(call_handler, handler))
-            await store.apply(event, budget_s=timeout_s)
-        finally:
-            await lane.close()
-
+from receiver.testing import apply
 
 INBOX = "ORBIT_RECEIVER_DSN"
 NOON = datetime(2026, 1, 31, 12, 0, 0, 250000)  # noqa: DTZ001
@@ -194,7 +173,6 @@ async def many_rows(tx, _, see):
 
 @handler
 async def lists_as_their_members(tx, _, see):
-    """Before 0.10.0, the first statement fails, so the wrong results of the others are not compared."""
     upsert = "INSERT INTO things (id, number) VALUES (:id, :n) ON DUPLICATE KEY UPDATE"
     rows = [{"id": 1, "n": 2}, {"id": 2, "n": 3}, {"id": 1, "n": 4}]
     see(await tx.execute(f"{upsert} number = number + :n, note = DATE_FORMAT('2026-05-17', '%Y-%m')", rows))
@@ -245,7 +223,6 @@ for name, statement in {
 
 @handler
 async def corrected_values_and_counts(tx, _, see):
-    """Before 0.11.0, the first statement fails, so the wrong results of the others are not compared."""
     tx.execute_later("INSERT INTO things (id) VALUES (1), (2)")
     await tx.execute("UPDATE things SET clock = :clock", {"clock": timedelta(minutes=-30)})
     see(await tx.fetch("SELECT ROW_COUNT(), :text", {"text": "a;b"}))
@@ -340,7 +317,6 @@ async def outcome(number, function):
     try:
         await apply(call, event, dsn=os.environ[INBOX], timeout_s=DEADLINE_S)
     except Exception:
-        # The releases have different classes for a handler's failure.
         if not calls:
             raise
         committed = False

@@ -16,6 +16,9 @@ if hasattr(receiver, "App"):
     app.task("double")(lambda number: 2 * number)
     app.ignore("*")
 
+    without_charges = receiver.App()
+    without_charges.task("other")(lambda: None)
+
 
 async def on_result(transaction, event):
     # A review's event is only passed if it arrives before that of its resolution, which nothing guarantees.

@@ -1,4 +1,4 @@
-"""A task for each promise that the manuals since 0.9.0 make about functions without keys.
+"""A task for each promise that the manual makes about functions without keys.
 
 The arguments name the tasks to send. The test writes the module `deployed`, and replaces it before a worker serves the
 queue "second".

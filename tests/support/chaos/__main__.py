@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from tests.compat.releases import FIRST_EMBEDDED, FIRST_WITH_FLOWS, FIRST_WITH_ONCE, since
+from tests.compat.releases import NEWEST
 from tests.support.chaos.embedded.run import chaos as embedded_chaos
 from tests.support.chaos.flows.run import chaos as flows_chaos
 from tests.support.chaos.imports.run import chaos as imports_chaos
@@ -26,13 +26,9 @@ from tests.support.chaos.shop import HANDLERS
 @click.option(
     "--handler", type=click.Choice([*HANDLERS, "embedded", "flows", "separate-flows", "imports"]), default="orm"
 )
-@click.option("--beside", type=click.Choice(since(FIRST_EMBEDDED)), help="A node and a receiver have this release.")
+@click.option("--beside", type=click.Choice([NEWEST]), help="A node and a receiver have this release.")
 def main(seed: int, seconds: float, only: str, handler: str, beside: str | None) -> None:
     """Run the platform and the receivers with the faults of this seed."""
-    if beside and beside not in since(FIRST_WITH_FLOWS) and handler.endswith("flows"):
-        raise click.UsageError(f"HANDLER={handler} needs our result backend and `after`, which BESIDE={beside} lacks")
-    if beside and beside not in since(FIRST_WITH_ONCE) and handler == "imports":
-        raise click.UsageError(f"HANDLER=imports needs `once`, which BESIDE={beside} lacks")
     # The workers and the application in this process log every fault.
     for name in ("orbit", "sqlalchemy"):
         logging.getLogger(name).addHandler(logging.NullHandler())

@@ -1,7 +1,4 @@
-"""Deploys of the result backend and of `after`: tables that are missing, few privileges, and other workers.
-
-tests/compat/test_flows.py has the workers of 0.6.0.
-"""
+"""Deploys of the result backend and of `after`: tables that are missing, few privileges, and other workers."""
 
 from asyncio import to_thread
 from contextlib import asynccontextmanager
