@@ -180,7 +180,7 @@ def test_schema_and_code_give_one_verdict_on_every_variant(definition: str) -> N
 
 
 def test_a_task_member_is_read_in_its_published_form_and_kept_as_unknown_in_any_other() -> None:
-    absent = {"key": None, "handler": None, "retry_of": None, "labels": {}}
+    absent = {"key": None, "handler": None, "retry_of": None, "first_task_id": None, "labels": {}}
     plain = {name: value for name, value in json.loads(CANCELLED).items() if name not in absent}
     instances = [one.instance for one in VERDICTS.variants(TASK_MEMBERS) if isinstance(one.instance, dict)]
     seen = set()

@@ -86,6 +86,7 @@ class Event:
 
     `key` is the producer's operation key, and `labels` are those of the submission. A manual retry keeps both, and has
     the id of the task that it repeats in `retry_of`. These and `handler` are empty in the events of an older Orbit.
+    If the repeated task was a retry too, a result has the id of the task that began these retries in `first_task_id`.
     """
 
     event_id: str
@@ -107,6 +108,7 @@ class Event:
     key: str | None = None
     handler: str | None = None
     retry_of: str | None = None
+    first_task_id: str | None = None
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     effect_uncertain: bool
     text: str
@@ -166,6 +168,7 @@ class Event:
             key=_added(data, "key", parse_key),
             handler=_added(data, "handler", lambda value, path: parse_name(value, path, max_length=128)),
             retry_of=_added(data, "retry_of", parse_id),
+            first_task_id=_added(data, "first_task_id", parse_id),
             labels=_added(data, "labels", parse_labels) or {},
             effect_uncertain=read_flag(data.get("effect_uncertain", False), "event.effect_uncertain"),
             text=text.decode(),

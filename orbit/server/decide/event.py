@@ -29,6 +29,7 @@ def freeze(
     handler: str | None = None,
     key: str | None = None,
     retry_of: str | None = None,
+    first_task_id: str | None = None,
     labels: str | None = None,
 ) -> str:
     """Return the event for one change as canonical JSON text, without members that do not apply.
@@ -45,7 +46,7 @@ def freeze(
         "state": change.state.value,
         "occurred_at": format_time(occurred_at),
     }
-    about = {"handler": handler, "key": key, "retry_of": retry_of}
+    about = {"handler": handler, "key": key, "retry_of": retry_of, "first_task_id": first_task_id}
     event |= {name: value for name, value in about.items() if value is not None}
     if labels is not None:
         event["labels"] = msgspec.Raw(labels.encode())

@@ -14,6 +14,7 @@ marker_sql              conditions for the marker at the beginning of a result
 ledger                  writes tasks' states, events and new deliveries
 task_reads, history     read tasks and their past
 keys                    tasks' operation keys and labels
+retries                 the task with which manual retries began
 operations              the receipts of operation keys
 searches, key_pages     find a worker's next tasks, without locks
 claims                  locks these tasks, and keeps a queue's limits

@@ -28,6 +28,7 @@ from sqlalchemy import bindparam, func, select, update
 from orbit.mysql.rows import Batch, InsertRows, UpdateRows
 from orbit.mysql.statement import compile_statement, compile_whole
 from orbit.protocol.errors import ApiError, ErrorCode
+from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.protocol.http import submission
 from orbit.protocol.http.tasks import OVER, DeliveryState, SubmitTask
 from orbit.protocol.json import strict
@@ -35,6 +36,7 @@ from orbit.protocol.json.values import new_id
 from orbit.server.decide import event
 from orbit.server.decide import task as decide
 from orbit.server.records.keys import missing_columns
+from orbit.server.records.retries import find_first_task
 from orbit.server.records.subscriptions import IS_OPEN, by_open_index
 from orbit.server.records.tables import deliveries, events, queues, subscriptions, tasks
 from orbit.server.wake import Wake, queue_key, subscription_key, task_key
@@ -355,7 +357,10 @@ class Ledger:
             self.batch.add(_UPDATE_TASKS, self._unwritten[task["task_id"]])
         row = task | changed
         row["effect_uncertain"] = bool(row["effect_uncertain"])
-        self._tell(row, at, change, new_id(), may_wait=may_wait)
+        # A receiver orders the results of all retries of a task, even if it has not got those in between.
+        is_result_of_retry = row["retry_of"] is not None and change.event_type.value in RESULT_EVENT_TYPES
+        first_task_id = await find_first_task(self._tx, row["retry_of"]) if is_result_of_retry else None
+        self._tell(row, at, change, new_id(), may_wait=may_wait, first_task_id=first_task_id)
         return row
 
     async def store_intent(self, task: TaskRow) -> TaskRow:
@@ -369,7 +374,16 @@ class Ledger:
             raise RuntimeError("a task's row was written without a lock")
         return task | {"cancel_requested_at": at}
 
-    def _tell(self, task: TaskRow, at: datetime, change: Change, event_id: str, *, may_wait: bool = False) -> None:
+    def _tell(
+        self,
+        task: TaskRow,
+        at: datetime,
+        change: Change,
+        event_id: str,
+        *,
+        may_wait: bool = False,
+        first_task_id: str | None = None,
+    ) -> None:
         """Write the event of a change and its deliveries. `task` is the row after the change."""
         text = event.freeze(
             event_id=event_id,
@@ -384,6 +398,7 @@ class Ledger:
             handler=task["handler"],
             key=task["operation_key"],
             retry_of=task["retry_of"],
+            first_task_id=first_task_id,
             labels=task["labels"],
         )
         self.batch.add(
