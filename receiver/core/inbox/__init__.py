@@ -22,6 +22,7 @@ decision          no I/O: what becomes of an event after a try
 health            whether the database works, and which COMMITs got no answer
 clock             which of the two clocks is for what
 outcome, record   no I/O: the possible outcomes, and the rows of an event
+retries           no I/O: which results a manual retry has outdated
 attempts          for a function with its own rules for retries: its attempt, and how it retries or gives up
 cause             no I/O: the format in which Orbit keeps why an event has failed
 

@@ -18,9 +18,11 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, Stage
+from orbit.runtime.logs import get_logger
 from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
 from receiver.core.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
 from receiver.core.inbox.record import Record, record_of
+from receiver.core.inbox.retries import Standing, family_of, is_outdated, may_have_relatives
 from receiver.core.inbox.statements import (
     ADVANCE_MANY,
     ADVANCE_UNLESS_SUCCEEDED,
@@ -32,10 +34,11 @@ from receiver.core.inbox.statements import (
     SELECT_VERSIONS,
     WAIT_FOR_INSERT,
 )
+from receiver.core.records import families
 from receiver.core.records.schema import SHAPES
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence, Set
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -55,6 +58,8 @@ The first failure is normal, and the second can be a race with another receiver.
 _APPLIED: Final = Applied(applied=True, duplicate=False)
 _STALE: Final = Applied(applied=False, duplicate=False)
 _DUPLICATE: Final = {applied: Applied(applied=applied, duplicate=True) for applied in (False, True)}
+
+_log: Final = get_logger("receiver.inbox.store")
 
 Verdict: TypeAlias = "Applied | Exception"
 """What `Store.apply` returns or raises."""
@@ -83,7 +88,7 @@ class Store:
     committed or rolled back together with the event. The handler is not called for an event that was applied under one
     of the `earlier_names`, which the receiver had before an operator renamed it. Nor is it called if the view had a
     success: only an Orbit that was restored to an older state ends such a task again, and the success has already taken
-    effect.
+    effect. Nor is it called for a failure that a manual retry has outdated; see `retries`.
     """
 
     def __init__(
@@ -255,29 +260,64 @@ class Store:
             writes.append(ADVANCE_MANY.of(views))
         events = [record.event for record in newer if record.event_id not in handled_earlier]
         for_handler = [event for event in events if event.task_id not in succeeded_tasks]
+        related = [] if calls is None else [event for event in events if may_have_relatives(event)]
+        ranking = self._rank_in_families(related, earlier_names)
         # `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
         answers = await transaction.together(
             *((write, {}) for write in writes),
+            *ranking,
             *checks,
             report_duplicate=not reads_views,
             then_application=calls is not None and any(function_of(self.on_result, event) for event in for_handler),
         )
-        if refused := self._admit.judge(answers[len(writes) :], events):
+        if refused := self._admit.judge(answers[len(writes) + len(ranking) :], events):
             raise _Conflicts(refused)
 
         if calls is not None:
-            await self._call_handler(calls, transaction, for_handler)
+            highest = dict(answers[len(writes) + len(ranking) - 1].rows) if ranking else {}
+            outdated = self._find_outdated(related, earlier_names, highest)
+            await self._call_handler(calls, transaction, for_handler, outdated)
         return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
 
-    async def _call_handler(self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event]) -> None:
+    def _rank_in_families(self, events: Sequence[Event], earlier_names: Sequence[str]) -> list[BoundStatement]:
+        """Return the statements that enter these results in their families' rows. The last one reads the rows."""
+        if not events:
+            return []
+        queue_id = self.scope["queue_id"]
+        values = sorted((self._family_rows(event, ())[0], Standing.of(event).text) for event in events)
+        rows = [{"queue_id": queue_id, "name": name, "value": value} for name, value in values]
+        names = [name for event in events for name in self._family_rows(event, earlier_names)]
+        return [(families.RAISE_MANY.of(rows), {}), (families.READ, {"queue_id": queue_id, "names": names})]
+
+    def _family_rows(self, event: Event, earlier_names: Sequence[str]) -> list[str]:
+        return [families.row_name(name, family_of(event)) for name in (self.scope["consumer_name"], *earlier_names)]
+
+    def _find_outdated(
+        self, events: Sequence[Event], earlier_names: Sequence[str], highest: Mapping[str, str]
+    ) -> set[str]:
+        """Return the ids of the outdated events. `highest` has the values of their families' rows, by name."""
+        outdated = set()
+        for event in events:
+            names = self._family_rows(event, earlier_names)
+            if is_outdated(event, (Standing.parse(highest[name]) for name in names if name in highest)):
+                outdated.add(event.event_id)
+        return outdated
+
+    async def _call_handler(
+        self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event], outdated: Set[str]
+    ) -> None:
+        current = [event for event in events if event.event_id not in outdated]
         # The types are checked this late because a duplicate or stale event needs no function, and must not fail for
         # lack of one. They are checked before the first call, because the rollback would undo that call's work.
-        unknown = {event.event_id: error for event in events if (error := unknown_type_failure(self.on_result, event))}
+        unknown = {event.event_id: error for event in current if (error := unknown_type_failure(self.on_result, event))}
         if unknown:
             raise _Conflicts(unknown)
-        await calls.handle(transaction, events)
+        await calls.handle(transaction, current)
         if self.on_result is not None:
+            # Flows and Celery's states have their own rules for the order, and need the end of every task.
             await self.on_result.conclude(transaction, events)
+        if skipped := [event for event in events if event.event_id in outdated]:
+            transaction.when_over(partial(_log_outdated, skipped))
 
     async def _compare_with_views(
         self, transaction: Transaction, records: Sequence[Record], views: Statement, scope: Mapping[str, Parameter]
@@ -332,6 +372,12 @@ class Store:
     @staticmethod
     def _seconds_left(deadline: float) -> float:
         return deadline - asyncio.get_running_loop().time()
+
+
+def _log_outdated(events: Sequence[Event], stage: Stage) -> None:
+    if stage is Stage.COMMITTED:
+        for event in events:
+            _log.info("result outdated by a retry", event_id=event.event_id, task_id=event.task_id, state=event.state)
 
 
 def _verdict_if_not_newer(event: Event, version: int, last_event_id: str) -> Verdict:

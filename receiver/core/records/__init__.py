@@ -19,6 +19,7 @@ body            the text of a stored event, whole or pruned
 queries         read-only queries for commands and the dashboard
 state           the receiver's key-value store, `receiver_state`
 locks           the rows in it that `transaction.lock` locks
+families        the rows in it that order the results of a task and its manual retries
 quarantine      the dead-letter table of refused events
 failures        the handler's exception for each of those
 fence           the timestamp that reveals a restore from a backup

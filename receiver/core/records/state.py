@@ -70,7 +70,7 @@ _NAMED_LIKE: Final = sql(
     " ORDER BY name LIMIT $most"
 )
 _OF_RECEIVERS: Final = f"receiver_state WHERE consumer_name > '{SHARED_OWNER}' AND name = '{DATABASE_ID}'"
-"""The first condition keeps a scan away from the rows of `locks`, which are many, and often locked."""
+"""The first condition keeps a scan away from the rows of `locks` and `families`, which are many, and often locked."""
 RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM {_OF_RECEIVERS} LIMIT 1000")
 """The queues of all receivers that have ever started on this database. The table has a few rows for each."""
 QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM {_OF_RECEIVERS} LIMIT 1000")
@@ -82,8 +82,8 @@ OF_OWNERS: Final = sql(
     " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"
 )
 OF_OTHER_RECEIVERS: Final = sql(
-    "SELECT consumer_name, value FROM receiver_state WHERE queue_id = $queue_id AND name = $name"
-    " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
+    f"SELECT consumer_name, value FROM receiver_state WHERE consumer_name > '{SHARED_OWNER}' AND queue_id = $queue_id"
+    " AND name = $name AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
 )
 _PRIVILEGES: Final = sql(
     "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"

@@ -15,6 +15,7 @@ removal         decides which of these rows can be deleted together (no I/O)
 dependencies    finds the rows that must stay, because waiting tasks or receipts need them
 discards        deletes the discarded events, and the outbox rows of results that were never stored
 failures        deletes the exceptions of events that have left the quarantine
+families        deletes the rows that have ordered the results of a task and its retries
 cleaner         the base of a feature's part in both, and their order
 common          the base class of cleanups, and the pauses between their transactions
 """

@@ -33,6 +33,7 @@ from receiver.core.restore.fence import Fence
 from receiver.core.retention.dependencies import Dependencies
 from receiver.core.retention.discards import remove_discarded, split_removable_discards
 from receiver.core.retention.failures import remove_orphaned_failures
+from receiver.core.retention.families import remove_orphaned_families
 from receiver.core.retention.removal import BATCH_SIZE, split_into_batches
 from receiver.core.retention.tasks import delete_rows, describe_events, lock_removable
 
@@ -161,7 +162,9 @@ class Pruner:
                 if dry_run or not in_this_pass.events:
                     break
             if not dry_run:
-                await remove_orphaned_failures(rows, partial(self._lane.run, budget_s=_TIMES.statement_s))
+                commit = partial(self._lane.run, budget_s=_TIMES.statement_s)
+                await remove_orphaned_failures(rows, commit)
+                await remove_orphaned_families(rows, commit, find_in_orbit=None)
         return pruned
 
     async def prune_discarded(

@@ -146,6 +146,8 @@ class RetentionJob:
             await sweep.remove_from_quarantine(name)
             if self._may_delete_exceptions or thorough:  # or each pass would repeat the warning
                 self._may_delete_exceptions = await sweep.remove_failures(name)
+            if thorough:
+                await sweep.remove_families(name)
         await sweep.remove_discarded_from_outbox()
         if thorough:
             await sweep.remove_unanswered_from_outbox()

@@ -33,6 +33,7 @@ from receiver.core.retention.common import Cleanup, run_paced, split_outbox_entr
 from receiver.core.retention.dependencies import Dependencies
 from receiver.core.retention.discards import find_unanswered, remove_discarded, split_removable_discards
 from receiver.core.retention.failures import remove_orphaned_failures
+from receiver.core.retention.families import remove_orphaned_families
 from receiver.core.retention.horizon import settled_until
 from receiver.core.retention.removal import BATCH_SIZE, sort_originals_first, split_into_batches, with_their_retries
 
@@ -243,6 +244,11 @@ class Sweep(Cleanup):
         """Call `remove_orphaned_failures` for this name of the receiver."""
         rows = RowReader(self._lanes, {**self._scope, "consumer_name": name}, state.CALL_TIMEOUT_S)
         return await remove_orphaned_failures(rows, self._commit)
+
+    async def remove_families(self, name: str) -> None:
+        """Call `remove_orphaned_families` for this name of the receiver."""
+        rows = RowReader(self._lanes, {**self._scope, "consumer_name": name}, state.CALL_TIMEOUT_S)
+        await remove_orphaned_families(rows, self._commit, self._events_in_orbit)
 
     async def remove_discarded_from_outbox(self) -> None:
         """Delete the outbox rows that an operator has discarded. They have the retention of failed tasks."""

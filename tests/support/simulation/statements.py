@@ -1,11 +1,14 @@
 """What the inbox's statements do in the model. Each is recognised as an object, so no SQL is parsed."""
 
 from functools import partial
+from operator import itemgetter
 
 from orbit.mysql.errors import DUPLICATE_KEY
 from orbit.mysql.statement import Written
+from orbit.mysql.transaction import Answer
 from receiver.core.inbox import abandoned
 from receiver.core.inbox import statements as sql
+from receiver.core.records import families
 from tests.support.simulation.clock import now
 from tests.support.simulation.database import ServerError
 from tests.support.simulation.scenario import Flaw
@@ -66,6 +69,18 @@ async def _select_versions(parameters, session):
     return rows
 
 
+async def _raise_families(rows, session):
+    for row in rows:
+        key = "families", row["name"]
+        await session.lock(key)
+        session.writes[key] = max(row, session.read(key) or row, key=itemgetter("value"))
+
+
+async def _read_families(parameters, session):
+    rows = (session.read(("families", name)) for name in parameters["names"])
+    return Answer([(row["name"], row["value"]) for row in rows if row], rowcount=0)
+
+
 async def _uptime(_, session):
     return [("Uptime", int(now() - session.database.started_at))]
 
@@ -94,4 +109,6 @@ _MEANINGS = {
     id(abandoned._UPTIME): _uptime,
     id(abandoned._SESSIONS): _sessions,
     id(abandoned._KILL): _kill,
+    id(families.RAISE_MANY): _raise_families,
+    id(families.READ): _read_families,
 }

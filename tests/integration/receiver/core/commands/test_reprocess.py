@@ -101,7 +101,7 @@ async def test_keys_have_their_turn_as_they_were_stored_but_a_run_of_an_earlier_
     await receiver.sql("DELETE FROM calls")
     await receiver.sql(
         "UPDATE receiver_state SET value = JSON_OBJECT('begun', value->>'$.begun', 'after', 'key count-12',"
-        " 'finished', FALSE, 'processed', 4, 'stale', 0, 'pruned', 0)"
+        " 'finished', FALSE, 'processed', 4, 'stale', 0, 'pruned', 0) WHERE name = 'reprocess:fix'"
     )
     (answer,) = await ran(f"{RUN}counted", variables=variables)
     assert (answer.out, await calls(receiver)) == ("processed=12 stale=0 pruned=0\n", list(events.values())[1:9])
