@@ -43,23 +43,21 @@ def tell_warehouse(notice: Notice, context: TaskContext) -> None:
 @charge.on_success
 async def paid(transaction: Transaction, event: Event, receipt: Receipt | None) -> None:
     """The receipt is None if a person has resolved the task without one."""
-    if await change_state(transaction, event):
+    order = await order_of(transaction, event)
+    if order.state != "SUCCEEDED":  # both a task and its manual retry can succeed, but the warehouse is told once
+        order.state = event.state
         await transaction.execute(tell_warehouse.statement(Notice(event.key, receipt), key=f"paid-{event.key}"))
 
 
 @charge.on_failure
 async def not_paid(transaction: Transaction, event: Event) -> None:
-    await change_state(transaction, event)
-
-
-async def change_state(transaction: Transaction, event: Event) -> bool:
-    """Give the order the task's state, and return False if it is paid already, because a success is final.
-
-    The key exists before the task, and a manual retry keeps it. If no order has it, `get_one` raises an exception, so
-    the result waits and is reported.
-    """
-    order = await transaction.session.get_one(Order, event.key, with_for_update=True)
-    if order.state == "SUCCEEDED":
-        return False
+    order = await order_of(transaction, event)
     order.state = event.state
-    return True
+
+
+async def order_of(transaction: Transaction, event: Event) -> Order:
+    """The key exists before the task, and a manual retry keeps it.
+
+    If no order has it, `get_one` raises an exception, so the result waits and is reported.
+    """
+    return await transaction.session.get_one(Order, event.key, with_for_update=True)
