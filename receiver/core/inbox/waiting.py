@@ -3,7 +3,7 @@
 The rules for batches are:
 
 1. Events that arrive during a transaction go together. With a handler, the size of batches follows its speed.
-2. The events of one task are stored one after the other, in the order in which they arrived.
+2. The events of one task and its manual retries are stored one after the other, in the order in which they arrived.
 3. An event has a low priority if it was tried before, must run alone, or has a type that the handler does not know.
    Such events share no transaction with the others, and get at most half of the transactions. They get all while they
    succeed and no other event waits, as after a fix.
@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.group_commit import BatchLimits
 from receiver.core.inbox.decision import LARGEST_BATCH
 from receiver.core.inbox.habit import Habit
+from receiver.core.inbox.retries import family_of
 from receiver.core.inbox.sizing import COMMITS_TO_DOUBLE
 
 if TYPE_CHECKING:
@@ -42,6 +43,10 @@ or after `patience_s`.
 """
 _FULL: Final = 1 + 1e-9
 """The sum of the entries' shares in a full batch, with room for rounding."""
+
+
+def _ids_of(entry: Entry) -> tuple[str, str, str]:
+    return entry.event.task_id, family_of(entry.event), entry.event.event_id
 
 
 class WaitingEntries:
@@ -178,11 +183,11 @@ class WaitingEntries:
 
     def take_batch(self, running: Collection[list[Entry]], now: float) -> list[Entry]:
         """Take the oldest entry that can begin, and the next ones that can go with it."""
-        # No entry may begin while an earlier one has the same task or the same event.
+        # No entry may begin while an earlier one has the same task, family or event.
         busy_ids: set[str] = set()
         for running_batch in running:
             for entry in running_batch:
-                busy_ids.update((entry.event.task_id, entry.event.event_id))
+                busy_ids.update(_ids_of(entry))
         is_low_priority_full = self._is_low_priority_full(running)
         may_begin_lone_retry = self._may_begin_lone_retry(running, now)
 
@@ -194,7 +199,7 @@ class WaitingEntries:
             entry = self._entries.popleft()
             if entry.caller.has_left:
                 continue
-            ids = entry.event.task_id, entry.event.event_id
+            ids = _ids_of(entry)
             if batch:
                 fits = entry.low_priority == batch[0].low_priority and self._company_of(entry) is company
             else:

@@ -8,7 +8,9 @@ from orbit.sdk import OrbitClient
 from receiver import Receiver, Router
 from receiver.core.inbox import sizing
 from tests.support.database.admin import named_rows
+from tests.support.platform.reviews import retry
 from tests.support.processes.waiting import eventually
+from tests.support.receiver.fixtures.process import cancelled_task
 
 CALLS = "CREATE TABLE calls (place INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(64))"
 
@@ -52,6 +54,19 @@ async def calls_after_start(application, handler, count, **variables):
             lambda: application.sql("SELECT name FROM calls ORDER BY place"), lambda rows: len(rows) >= count
         )
     return [row["name"] for row in rows]
+
+
+async def test_every_result_of_a_series_of_retries_is_replayed_in_order(application, api, lost):
+    tasks = [await cancelled_task(api)]
+    for _ in range(5):
+        tasks.append((await retry(api, tasks[-1])).json()["task"]["task_id"])
+        await api.cancel(tasks[-1])
+    await lost([])
+
+    async def handler(tx, event):
+        await tx.execute("INSERT INTO calls (name) VALUES (:name)", {"name": event.task_id})
+
+    assert await calls_after_start(application, handler, len(tasks)) == tasks
 
 
 async def test_the_order_outlasts_groups_that_fail(application, lost):

@@ -126,6 +126,15 @@ async def test_a_retry_whose_call_fails_outdates_nothing(receiver):
     assert await calls(receiver) == ["NEEDS_REVIEW"]
 
 
+async def test_results_that_arrive_together_all_reach_the_handler_in_order(receiver):
+    queue = receiver.queue(note, times=PATIENT, budget_s=60)
+    steps = "first needs_review", "retry failed", "third succeeded"
+    for event in history(*steps, order=1):  # these show that calls for each state can share a batch
+        await queue.apply(event)
+    await asyncio.gather(*map(queue.apply, history(*steps)))
+    assert await calls(receiver) == ["NEEDS_REVIEW", "FAILED", "SUCCEEDED"]
+
+
 async def test_one_batch_with_both_ends_with_the_success(receiver):
     store, deadline = store_of(receiver), asyncio.get_running_loop().time() + STORE_TIMEOUT_S
     events = history("first needs_review", "retry succeeded")
@@ -163,7 +172,8 @@ async def test_a_success_under_another_name_only_counts_after_a_rename(receiver,
 async def test_the_order_costs_no_round_trip(receiver):
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         store, trips = store_of(receiver, dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port)), []
-        await store.apply(an_event(1000))  # opens the connection
+        for event in history("first failed", "retry succeeded", order=1):  # the first call for a state costs more
+            await store.apply(event)
         for event in history("stranger succeeded", "first failed", "retry succeeded"):
             before = proxy.round_trips(1)
             await store.apply(event)
