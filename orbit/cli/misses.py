@@ -15,6 +15,7 @@ from orbit.terminal.lines import printable
 from orbit.terminal.shell import option
 
 SUGGESTED: Final = 8
+_CAUSE: Final = "--cause"
 _WILDCARDS: Final = re.compile(r"[*?%\s]+")
 
 
@@ -37,17 +38,20 @@ class Miss(NamedTuple):
 
 
 def misses(selection: Selection, searched: Collection[Kind]) -> list[Miss]:
-    """Return the values that select none of the searched tasks. If there were no tasks, no value is to blame."""
-    if not searched:
-        return []
+    """Return the values that select none of the searched tasks. If there were no tasks, no handler is to blame."""
     of_handlers = [kind for kind in searched if any(map(kind.is_named, selection.handlers))] or searched
     unmatched = [name for name in selection.handlers if not any(kind.is_named(name) for kind in searched)]
     handlers = {kind.carried or kind.handler for kind in searched}
     causes = [kind.names(exact=selection.exact) for kind in of_handlers]
     return [
-        *_misses("--handler", unmatched, [(handler,) for handler in handlers], handlers),
-        *_misses("--cause", selection.causes, causes, {kind.cause for kind in of_handlers if kind.cause}),
+        *_misses("--handler", unmatched if searched else (), [(handler,) for handler in handlers], handlers),
+        *_misses(_CAUSE, selection.causes, causes, {kind.cause for kind in of_handlers if kind.cause}),
     ]
+
+
+def has_unknown_cause(missed: Iterable[Miss]) -> bool:
+    """Whether the command must exit with 1, so that a script does not take a mistyped cause for a finished repair."""
+    return any(miss.name == _CAUSE for miss in missed)
 
 
 def _misses(name: str, values: Iterable[str], kinds: Collection[Sequence[str]], whole: set[str]) -> Iterable[Miss]:

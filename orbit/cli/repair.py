@@ -13,10 +13,10 @@ from msgspec import UNSET
 
 from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
 from orbit.cli.documents import given as given_document
-from orbit.cli.misses import misses
+from orbit.cli.misses import has_unknown_cause, misses
 from orbit.cli.pages import every
 from orbit.cli.resends import skip_resent, warn_if_resent, warn_of_resent
-from orbit.cli.run import key_option, operation_key, run, say
+from orbit.cli.run import FAILURE, key_option, operation_key, run, say
 from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_retried
 from orbit.cli.task_ids import task_to_change
 from orbit.cli.watch import TASK_FIRST
@@ -118,6 +118,8 @@ class _Targets:
             if self.everything and not self.states and elsewhere:
                 say(_other_states(change, usual))
             await carry_out(client, change, plan, Printer(as_json), dry_run=self.dry_run)
+            if has_unknown_cause(missed):
+                raise SystemExit(FAILURE)
 
         run(work)
 

@@ -39,7 +39,7 @@ selection_options: Final = option_group(
         multiple=True,
         callback=lambda _, __, given: tuple(map(readable, given)),  # it may be copied from an older node's page
         help="Only those with this cause, such as 'KeyError at shop.py:14', 'KeyError at shop.py' or KeyError, or with"
-        " this error code; repeat it for several.",
+        " this error code; repeat it for several. A cause that no searched task has gives the exit code 1.",
     ),
     click.option("--exact", is_flag=True, help="Compare --cause only with the whole cause."),
     click.option(

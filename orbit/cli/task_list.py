@@ -12,9 +12,9 @@ from typing import Final
 import click
 from msgspec import UNSET
 
-from orbit.cli.misses import misses
+from orbit.cli.misses import has_unknown_cause, misses
 from orbit.cli.pages import PAGE, chained, print_list
-from orbit.cli.run import Failed, after_option, limit_option, run, say
+from orbit.cli.run import FAILURE, Failed, after_option, limit_option, run, say
 from orbit.cli.selection import TOO_OLD, Kind, Selection, selection_options, was_retried
 from orbit.cli.task_names import NAME, TaskNames
 from orbit.cli.watch import TASK_FIRST
@@ -119,10 +119,13 @@ def list_tasks(
         return whole if len(ends) <= count else await page(client, place, ends[count - 1])
 
     async def explain(client: OrbitClient, read_all: bool) -> None:
-        for miss in misses(selection, searched) if read_all else ():
+        missed = misses(selection, searched) if read_all else []
+        for miss in missed:
             say(str(miss))
         if out.for_people and countable:
             await _say_causes(client, counted, selection)
+        if has_unknown_cause(missed):
+            raise SystemExit(FAILURE)
 
     print_list(
         out,
@@ -150,7 +153,7 @@ async def _print_causes(
     client: OrbitClient, *, out: Printer, states: Collection[TaskState], selection: Selection, only_open: bool
 ) -> None:
     try:
-        counted = await _groups(client, states)
+        counted, is_complete = await _groups(client, states)
     except HTTPError as error:
         if error.status == 404:
             raise Failed(TOO_OLD) from None
@@ -169,7 +172,8 @@ async def _print_causes(
             out.members(_members(group) | name)
     if out.for_people and not groups:
         say("there are no such tasks that failed or need review")
-    for miss in misses(selection, {Kind.of_group(counted_group) for counted_group in counted}):
+    missed = misses(selection, {Kind.of_group(counted_group) for counted_group in counted})
+    for miss in missed:
         say(str(miss))
     if (
         selection.causes
@@ -177,23 +181,26 @@ async def _print_causes(
         and any(counted_group.error_codes is UNSET for counted_group in counted)
     ):
         say("Orbit's node is too old to count by error code; without --causes, --cause also finds error codes")
+    if is_complete and has_unknown_cause(missed):
+        raise SystemExit(FAILURE)
 
 
 async def _say_causes(client: OrbitClient, states: Collection[TaskState], selection: Selection) -> None:
     with suppress(OrbitError):  # the list is complete without the numbers, which an older node does not have
-        counted = await _groups(client, states)
+        counted, _ = await _groups(client, states)
         if groups := [group for group in counted if group.open and selection.has_kind(Kind.of_group(group))]:
             names = TaskNames()
             lines = [_in_words(group, await names.of_group(client, group)) for group in groups]
             say("\n".join(["", *lines]))
 
 
-async def _groups(client: OrbitClient, states: Collection[TaskState]) -> list[TaskCause]:
+async def _groups(client: OrbitClient, states: Collection[TaskState]) -> tuple[list[TaskCause], bool]:
+    """Return the groups of these states, and whether they have all tasks."""
     counted = await client.list_task_causes()
-    for capped in counted.incomplete:
-        if capped in states:
-            say(f"not all tasks in the state {capped.value} are counted; `orbit task retry --all --dry-run` counts all")
-    return [group for group in counted.causes if group.state in states]
+    capped = [state for state in counted.incomplete if state in states]
+    for state in capped:
+        say(f"not all tasks in the state {state.value} are counted; `orbit task retry --all --dry-run` counts all")
+    return [group for group in counted.causes if group.state in states], not capped
 
 
 def _members(group: TaskCause) -> Members:

@@ -16,7 +16,10 @@ from receiver.cli.options import single_option
 
 _delivery_ids_argument: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
 _cause_option: Final = single_option(
-    "--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it."
+    "--cause",
+    metavar="TEXT",
+    help="Those with this cause, as `receiver status` prints it, or with this class of exception, such as KeyError. An"
+    " unknown cause gives the exit code 1.",
 )
 _attempts_option: Final = partial(click.option, "--attempts", type=click.IntRange(1, Limits().grant_max))
 
@@ -93,7 +96,7 @@ def resubmit() -> None:
 @quarantine.command(
     cls=LazyCommand,
     work="receiver.cli.commands.quarantine:redeliver",
-    epilog=examples("receiver quarantine redeliver", "receiver quarantine redeliver --cause version_conflict"),
+    epilog=examples("receiver quarantine redeliver", "receiver quarantine redeliver --cause KeyError"),
 )
 @_cause_option
 @_attempts_option(default=5, show_default=True, help="Number of new attempts for each EXPIRED delivery.")

@@ -10,6 +10,7 @@ ask Orbit, and treat such rows as DISCARDED.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -31,6 +32,7 @@ from orbit.sdk import (
 )
 from orbit.terminal.lines import members, printable, shown, word
 from orbit.terminal.printer import Printer
+from orbit.terminal.shell import option
 from receiver.core.command.inspection import (
     apply_orbit_discards,
     damage_field,
@@ -46,6 +48,7 @@ from receiver.core.observe.failed import is_left_to_quarantine
 from receiver.core.quarantine.failure import NOT_KEPT, Failure
 from receiver.core.quarantine.refusal import DISCARDED, differing_members
 from receiver.core.quarantine.rows import Quarantine
+from receiver.core.quarantine.selection import selects
 from receiver.core.records.access import if_migrated
 from receiver.core.records.body import BodyState, classify_body
 from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
@@ -61,8 +64,9 @@ from receiver.core.settings import load_consume_settings, load_settings
 from receiver.core.setup.startup import check_essentials
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
+    from orbit.sdk import DeliveryRecord
     from orbit.terminal.lines import Members
     from receiver.core.quarantine.rows import QuarantineEntry
     from receiver.core.settings import ConsumeSettings, Settings
@@ -72,14 +76,19 @@ _HOW_TO_FINISH_DISCARD: Final = (
     "the receiver will not store what is marked here. To finish, use the permission events:manage. If a replay has"
     " refused the results, repeat this command, and otherwise run: receiver quarantine discard --cause discarded"
 )
+_ONLY_QUARANTINED: Final = (
+    "nothing was discarded, because the results with this cause have no failed delivery, as after a replay; give their"
+    " ids instead, which are in: receiver quarantine list"
+)
 _DISCARD_RETRY_S: Final = 5
 """For how many seconds a discard is retried, because Orbit cannot discard a delivery while a consumer has it."""
+_CAUSES_SUGGESTED: Final = 8
 
 
 @with_settings(load_settings)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
     """Print the open rows, or all."""
-    printer = Printer(as_json, ("delivery_id", "key", "cause", "handler"))
+    printer = Printer(as_json, ("key", "delivery_id", "cause", "handler"))
     async with open_tables(settings) as (_, quarantine):
         entries = await apply_orbit_discards(await quarantine.list_entries())
     with printer.table(nothing="there are no refused events"):
@@ -144,8 +153,14 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
             delivery
             for delivery in tried
             if delivery.event_id not in discarded
-            and cause in (None, delivery.cause, last_causes.get(delivery.event_id))
+            and (
+                cause is None
+                or selects(cause, delivery.cause or None)
+                or selects(cause, last_causes.get(delivery.event_id))
+            )
         ]
+        if cause is not None and not chosen:
+            await _require_known_cause(cause, quarantine, tried)
         waiting, granted = await redelivery.redeliver(client, settings.subscription_id, chosen, attempts)
     if left_ids := left_ids.difference(await find_orbit_discards(sorted(left_ids))):
         print_stderr(
@@ -188,7 +203,7 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
                 _discard_failed_deliveries, quarantine=quarantine, delivery_ids=delivery_ids, cause=cause
             )
             failed_ids = await try_orbit_request(discard_failed, "Orbit does not say which results have failed")
-            if failed_ids is None and cause:
+            if failed_ids is None and cause is not None:
                 raise SystemExit(EXIT_FAILURE)
             known_ids.update(failed_ids or ())
         orbit_problem = await _discard_in_orbit(settings, quarantine, sorted(known_ids))
@@ -197,11 +212,8 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
             if await try_orbit_request(report, "Orbit may still expect a result that a replay has refused") is False:
                 print_stderr(reports.ONLY_DISCARDED_HERE)
         states = await quarantine.read_states(known_ids)
-        if cause is not None and not known_ids and await quarantine.open_delivery_ids():
-            print_stderr(
-                "Orbit has no failure with this cause; `receiver status` has the causes. For events that a replay has"
-                " refused, give the ids of deliveries"
-            )
+        if cause is not None and not known_ids and await _has_open_entry(quarantine, cause):
+            fail(_ONLY_QUARANTINED, EXIT_FAILURE)
     for delivery_id in ids_in_state(QuarantineState.STORED, states):
         print_stderr(f"the result of delivery {delivery_id} is already stored, and a discard does not undo that")
     if cause is not None:
@@ -223,7 +235,7 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
 async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
     """Print the expired deliveries, with what the quarantine knows of them."""
     leading_fields = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
-    printer = Printer(as_json, ("delivery_id", "key", "handler", *leading_fields))
+    printer = Printer(as_json, ("key", "delivery_id", "handler", *leading_fields))
     async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
         deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
         rows = await quarantine.list_entries() if deliveries else []
@@ -259,15 +271,40 @@ async def _discard_failed_deliveries(
 ) -> list[str]:
     """Mark Orbit's failed deliveries as discarded in the quarantine, by id or by cause. Return their ids."""
     causes = await _read_last_causes(quarantine) | dict.fromkeys(await quarantine.discarded_event_ids(), DISCARDED)
+    tried = await list_tried_deliveries(client, subscription_id)
     chosen = {
         delivery.delivery_id: delivery
-        for delivery in await list_tried_deliveries(client, subscription_id)
+        for delivery in tried
         if delivery.delivery_id in delivery_ids
-        or (cause is not None and causes.get(delivery.event_id, delivery.cause) == cause)
+        or (cause is not None and selects(cause, causes.get(delivery.event_id, delivery.cause or None)))
     }
+    if cause is not None and not chosen:
+        await _require_known_cause(cause, quarantine, tried)
     await results.add_missing_rows(client, subscription_id, quarantine, chosen.values())
     await discard_events(quarantine, *chosen)
     return list(chosen)
+
+
+async def _require_known_cause(value: str, quarantine: Quarantine, tried: Iterable[DeliveryRecord]) -> None:
+    """Exit with 1 if a value of --cause that has selected nothing is no cause of an earlier failure either.
+
+    The quarantine keeps stored and discarded results. So a command can be repeated, and printed advice can be followed
+    after a restart has made it needless.
+    """
+    entries = await if_migrated(quarantine.list_entries()) or []
+    if value == DISCARDED or any(selects(value, entry.cause) for entry in entries):
+        return
+    discarded = await quarantine.discarded_event_ids()
+    by_event = {delivery.event_id: delivery.cause for delivery in tried} | await _read_last_causes(quarantine)
+    counts = Counter(cause for event_id, cause in by_event.items() if cause and event_id not in discarded)
+    others = " or ".join(option("--cause", cause) for cause, _ in counts.most_common(_CAUSES_SUGGESTED))
+    hint = f"the commonest causes are: {others}" if others else "there is no failed result with any cause"
+    fail(printable(f"{option('--cause', value)} selects no result; {hint}"), EXIT_FAILURE)
+
+
+async def _has_open_entry(quarantine: Quarantine, value: str) -> bool:
+    entries = [entry for entry in await quarantine.list_open(2 * MAX_EVENTS) if selects(value, entry.cause)]
+    return any(entry.state is QuarantineState.OPEN for entry in await apply_orbit_discards(entries))
 
 
 async def _read_last_causes(quarantine: Quarantine) -> dict[str, str]:
@@ -295,9 +332,9 @@ def ids_in_state(state: QuarantineState, states: dict[str, QuarantineState]) -> 
     return [delivery_id for delivery_id, current_state in states.items() if current_state is state]
 
 
-def require_ids_or_option(delivery_ids: Sequence[str], has_option: bool, option: str) -> None:
+def require_ids_or_option(delivery_ids: Sequence[str], has_option: bool, name: str) -> None:
     if bool(delivery_ids) is has_option:
-        raise click.UsageError(f"give either the ids of deliveries, or {option}")
+        raise click.UsageError(f"give either the ids of deliveries, or {name}")
 
 
 def unknown_delivery_message(delivery_id: str) -> str:

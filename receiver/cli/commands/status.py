@@ -1,7 +1,7 @@
 """`receiver status`: report on one screen whether the receiver is healthy.
 
 The order of the fields is public, because scripts read them by position. Fields that a release has added therefore come
-after those of earlier releases.
+after those of earlier releases. Only a terminal gets the verdict first.
 
 A *problem*, which includes an unanswered check, makes the command exit with 1. Warnings and notes are only printed.
 So is a check that was left out, because a credential with few permissions is no fault.
@@ -98,7 +98,10 @@ def _print_as_text(report: dict[str, Any]) -> None:
         if counts := fields.get(name):
             fields[name] = ", ".join(f"{number} {label}" for label, number in counts.items())
     fields["problems"] = len(report["problems"])
-    Printer(as_json=False)(msgspec.Raw(msgspec.json.encode(fields)))
+    printer = Printer(as_json=False)
+    if printer.for_people and "verdict" in fields:
+        fields = {"verdict": fields["verdict"]} | fields
+    printer(msgspec.Raw(msgspec.json.encode(fields)))
     for problem in report["problems"]:
         print_stderr(f"problem: {printable(problem)}")
     for note in notes:

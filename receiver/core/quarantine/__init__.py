@@ -7,6 +7,7 @@ refusal         what is kept about a refused event (no I/O)
 failure         the message, traceback and stack of a handler's exception
 rows            adds, lists, reads and discards entries, and records requests for a retry
 keeper          writes refused events in the background of a running receiver
+selection       which failed results a value of `--cause` selects (no I/O)
 retry           applies a quarantined event again, as if it had just arrived
 
 Nothing here decides whether a delivery is acknowledged. A refused event stays refused, whether or not it could be

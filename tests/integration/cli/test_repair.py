@@ -100,7 +100,9 @@ async def test_a_list_is_narrowed_by_handler_cause_time_and_retry(orbit, floor, 
 
     assert await listed("--cause", "KeyError", "--handler", "text.normalize") == [0, 2]
     assert await listed("--cause", OTHER_LINE) == [2]
-    assert await listed("--cause", "KeyError at shop.py:14") == await listed("--handler", "other") == []
+    assert await listed("--handler", "other") == []
+    unknown = await orbit("task", "list", "--cause", "KeyError at shop.py:14")
+    assert (unknown.code, unknown.out) == (1, "")
     assert await listed("--open") == await listed("--since", (await floor.task(ids[1]))["updated_at"]) == [1, 2]
     assert (await orbit("task", "list")).out.splitlines()[0].endswith(f' cause="{KEY_ERROR}" retried=true')
 

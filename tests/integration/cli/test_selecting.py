@@ -96,15 +96,28 @@ async def test_the_command_for_a_cause_without_a_line_retries_only_its_group(orb
 async def test_a_near_miss_changes_nothing_and_is_not_sent_to_other_states(orbit, floor, node, api, command):
     await failed(floor, KEY)
     done = await orbit(*command, "--cause", "keyerror")
-    assert "--cause KeyError\n" in done.err
+    assert (done.code, "--cause KeyError\n" in done.err) == (1, True)
     assert "--state" not in done.err
     assert not await retries(node, api)
+
+
+@pytest.mark.parametrize("command", [RETRY_ALL, ("task", "list"), ("task", "list", "--causes")], ids=" ".join)
+async def test_a_cause_is_unknown_if_there_are_no_tasks(orbit, command):
+    done = await orbit(*command, "--cause", "KeyError")
+    assert (done.code, "KeyError" in done.err) == (1, True)
+
+
+async def test_an_unknown_cause_does_not_hold_up_a_known_one(orbit, floor, node, api):
+    ids = await failed(floor, KEY)
+    assert (await orbit(*RETRY_ALL, "--cause", "KeyError", "--cause", "TimeoutError")).code == 1
+    assert await retries(node, api) == Counter(ids)
+    assert (await orbit(*RETRY_ALL, "--cause", "KeyError")).code == 0
 
 
 async def test_a_list_that_ends_at_its_limit_blames_no_value(orbit, floor):
     await failed(floor, KEY, KEY)
     done = await orbit("task", "list", "--limit", "1", "--cause", "KeyError", "--cause", "TimeoutError")
-    assert "TimeoutError" not in done.err
+    assert (done.code, "TimeoutError" in done.err) == (0, False)
 
 
 async def test_reports_with_and_without_escapes_have_one_readable_cause(orbit, floor):

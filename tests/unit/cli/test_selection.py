@@ -83,8 +83,8 @@ def test_a_hint_is_short_and_has_no_control_characters():
     assert str(miss).count("--handler") == SUGGESTED + 1
 
 
-def test_without_tasks_no_value_is_blamed():
-    assert misses(Selection(handlers=["a"], causes=["b"]), []) == []
+def test_without_tasks_only_a_cause_is_blamed():
+    assert [miss.value for miss in misses(Selection(handlers=["a"], causes=["b"]), [])] == ["b"]
 
 
 @pytest.mark.parametrize(

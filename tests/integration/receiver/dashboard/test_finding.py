@@ -46,8 +46,8 @@ async def test_selecting_options_add_up_and_a_misspelt_value_is_named(desk, ran)
 async def test_a_command_that_changes_results_says_which_causes_it_has_left_out(desk, ran):
     (answer,) = await ran("quarantine redeliver --cause first --cause second", variables=desk.variables)
     repeated, unmatched = answer.said
-    assert (answer.code, answer.out) == (0, "waiting=0 expired=0\n")
-    assert ("--cause" in repeated, "receiver status" in unmatched) == (True, True)
+    assert (answer.code, answer.out) == (1, "")
+    assert ("--cause" in repeated, "--cause second" in unmatched) == (True, True)
 
 
 async def test_an_id_without_hyphens_is_found_wherever_its_task_is(desk, ran):

@@ -177,6 +177,51 @@ async def test_each_cause_is_one_problem_and_its_command_repairs_it(shop: Shop) 
     assert (await shop.status())["problems"] == []
 
 
+@pytest.mark.medium
+async def test_the_class_of_an_exception_selects_its_results(shop: Shop) -> None:
+    first, second, _ = await shop.fail("order-1", "order-2", "other-1")
+    await shop.tables.sql("DELETE FROM broken")
+
+    assert (await shop.run("quarantine discard --cause ValueError"))[:2] == (0, "discarded=1\n")
+    assert (await shop.run("quarantine redeliver --cause KeyError"))[:2] == (0, "waiting=2 expired=0\n")
+    async with shop.receiver():
+        await shop.until_finished()
+
+    assert await shop.orders() == {first: 1, second: 1}
+    # These causes have no failed result now, but they are no mistake.
+    assert (await shop.run("quarantine redeliver --cause KeyError"))[:2] == (0, "waiting=0 expired=0\n")
+    for cause in ("ValueError", "discarded"):
+        assert (await shop.run(f"quarantine discard --cause {cause}"))[:2] == (0, "discarded=0\n")
+
+
+@pytest.mark.medium
+async def test_an_unknown_cause_fails_and_is_told_the_known_ones(shop: Shop) -> None:
+    await shop.fail("order-1")
+    before = await shop.deliveries()
+
+    for command in ("discard --cause ''", "discard --cause Error", "redeliver --cause LookupError"):
+        answer = await shop.run(f"quarantine {command}")
+        assert answer.code == 1
+    assert await shop.deliveries() == before
+
+    suggested = answer.said[-1][answer.said[-1].rindex("--cause") :]
+    assert (await shop.run(f"quarantine redeliver {suggested}"))[:2] == (0, "waiting=1 expired=0\n")
+
+
+@pytest.mark.medium
+@pytest.mark.with_features
+async def test_only_a_terminal_begins_with_the_verdict_and_the_key(shop: Shop) -> None:
+    (delivery_id,) = (await shop.fail("order-4711")).values()
+
+    verdict, *_ = await shop.ran.in_terminal("status", variables=shop.variables)
+    head, row, *_ = await shop.ran.in_terminal("quarantine", "list", variables=shop.variables)
+
+    assert verdict.split(maxsplit=1) == ["verdict", (await shop.status())["verdict"]]
+    assert (head.split()[:3], row.split()[:2]) == (["key", "delivery_id", "cause"], ["order-4711", delivery_id])
+    assert (await shop.run("status")).out.startswith("problems=1 ")
+    assert (await shop.run("quarantine list")).out.startswith(f"delivery_id={delivery_id} reason=")
+
+
 @pytest.mark.long
 async def test_a_retry_has_its_deliveries_acknowledged(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2")
