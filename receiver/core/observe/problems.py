@@ -273,8 +273,8 @@ def _waiting_deliveries_problems(
         yield Problem(
             source="Orbit",
             title="The subscription is closed",
-            advice="Orbit neither sends nor keeps results for this receiver. If it is still needed, unset any"
-            " ORBIT_SUBSCRIPTION_ID, and subscribe again. That also says how to fetch what it has missed:",
+            advice="Orbit neither sends nor keeps results for this receiver. If it is still needed, subscribe again."
+            " That also says how to fetch what it has missed:",
             command="receiver init --subscribe",
             urgent=True,
         )

@@ -94,8 +94,8 @@ class Shop(Reader):
         runs.environ["MYSQL_PWD"] = dsn.password
 
     def client(self, command):
-        """Run Debian's `mysql` or `mysqldump`, which are MariaDB's, as the page says for those."""
-        program, rest = command.replace("--set-gtid-purged=OFF", "").split(" ", 1)
+        """Run Debian's `mysql` or `mysqldump`, which are MariaDB's."""
+        program, rest = command.split(" ", 1)
         program = {"mysql": "mariadb", "mysqldump": "mariadb-dump"}[program]
         return self.run(f"{program} {self._login} {rest.replace('shop ', f'{self._database} ', 1)}")
 

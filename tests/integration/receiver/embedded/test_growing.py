@@ -45,7 +45,7 @@ def administrator(request, embedded, orbit_dsn, tmp_path):
     if request.param == "MySQL":
         dump = f"{shlex.join(debian_program('mysql-client-core', 'usr/bin/mysqldump'))} {login}"
     else:
-        dump, replacements["--set-gtid-purged=OFF"] = f"mariadb-dump {login}", ""
+        dump = f"mariadb-dump {login}"
     prelude = f'mysql() {{ mariadb {login} "$@"; }}; mysqldump() {{ {dump} "$@"; }}'
     variables = embedded.variables | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
