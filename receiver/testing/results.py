@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import warnings
 from contextlib import suppress
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from orbit.mysql.dsn import DSN
+from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence
@@ -19,6 +21,7 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.core.handler.call import Handler
+from receiver.core.inbox.calls import COMMIT_RESERVE_S
 from receiver.core.inbox.outcome import HandlerFailed, Outcome
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.inbox.unchecked import UncheckedStore
@@ -31,6 +34,16 @@ if TYPE_CHECKING:
 QUEUE_ID: Final = "1" * 32
 
 _EVENT_TYPE_BY_STATE: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
+_LONGEST_IDLE_S: Final = 365 * 24 * 3600
+"""The highest `wait_timeout` of MySQL."""
+_LOCKED: Final = (
+    "the handler has waited in vain for a lock (error 1205), probably on rows that your test has not committed. It has"
+    " a connection of its own, so commit those rows first, and delete them after the test instead of rolling back"
+)
+_TIMED_OUT: Final = (
+    "the handler did not end within timeout_s={:g}; to pause at a breakpoint, pass a longer time, such as"
+    " timeout_s=3600"
+)
 
 
 class HandlerWarning(UserWarning):
@@ -52,10 +65,6 @@ def make_event(
     """
     if state not in _EVENT_TYPE_BY_STATE:
         raise ValueError(f"state: must be one of {', '.join(_EVENT_TYPE_BY_STATE)}")
-    try:
-        result_json = None if result is None else msgspec.Raw(payload_of(result))
-    except Unfit as error:
-        raise ValueError(f"result: {error.part} has no JSON") from None
     event = {
         "event_id": new_id(),
         "event_type": _EVENT_TYPE_BY_STATE[state],
@@ -64,11 +73,20 @@ def make_event(
         "task_version": str(task_version),
         "state": state,
         "occurred_at": datetime.now(UTC),
-        "result": result_json,
+        "result": result,
         "error_code": "TEST" if RULES[_EVENT_TYPE_BY_STATE[state]].error_code is Presence.REQUIRED else None,
         **members,
     }
-    return Event.parse(msgspec.json.encode({name: value for name, value in event.items() if value is not None}))
+    as_json = {name: _json_of(name, value) for name, value in event.items() if value is not None}
+    return Event.parse(msgspec.json.encode(as_json))
+
+
+def _json_of(name: str, value: object) -> msgspec.Raw:
+    """Unlike msgspec alone, this also writes stand-ins, such as the times of freezegun."""
+    try:
+        return msgspec.Raw(payload_of(value))
+    except Unfit as error:
+        raise ValueError(f"{name}: {error.part} has no JSON") from None
 
 
 async def apply(
@@ -84,9 +102,11 @@ async def apply(
     "duplicate" means that this event was stored before, and "stale" that one with a higher `task_version` was.
 
     Creates the receiver's tables if the database has none. If the handler fails, everything is rolled back, and its own
-    exception is raised. A write through another connection causes a HandlerWarning. The only default of `dsn` is
-    Django's test database, so that a test cannot write to that of a real receiver by accident. Safe to cancel, like
-    `init` and `Store.apply`.
+    exception is raised. It is a TimeoutError after `timeout_s`, and a RuntimeError if the handler cannot get a lock, as
+    on rows that the test has not committed. A write through another connection causes a HandlerWarning.
+
+    The only default of `dsn` is Django's test database, so that a test cannot write to that of a real receiver by
+    accident. Safe to cancel, like `init` and `Store.apply`.
     """
     handler = check_handler(handler)
     separate_loops()
@@ -97,14 +117,23 @@ async def apply(
     database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)
     with suppress(AlreadyInstalled):
         await init(database)
-    # The timeouts must allow for a handler that takes its time, as in a debugger.
-    times = LaneTimes(statement_s=timeout_s) if timeout_s > STORE_TIMEOUT_S else DEFAULT_TIMES
+    now = asyncio.get_running_loop().time
+    handler_deadline = now() + timeout_s - COMMIT_RESERVE_S
     try:
-        async with Lane(database, times, name="receiver-testing") as lane:
+        async with Lane(database, _lane_times(timeout_s), name="receiver-testing") as lane:
             on_result = Handler(handler, mistakes, name)
             store = UncheckedStore(lane, consumer_name=name, queue_id=event.queue_id, on_result=on_result)
             return (await store.apply(event, budget_s=timeout_s)).outcome
+    except NotCommitted as failure:
+        # Their own advice is about the load of a production server.
+        if failure.errno == LOCK_WAIT_TIMEOUT:
+            raise RuntimeError(_LOCKED) from None
+        if failure.reason == BUDGET_SPENT:
+            raise TimeoutError(_TIMED_OUT.format(timeout_s)) from None
+        raise
     except HandlerFailed as failed:
+        if failed.exception == "TimeoutError" and now() >= handler_deadline:
+            raise TimeoutError(_TIMED_OUT.format(timeout_s)) from failed
         # A CancelledError or SystemExit would end the test run instead of failing the test.
         if not isinstance(failed.error, Exception):
             raise failed from failed.error
@@ -113,6 +142,14 @@ async def apply(
         for mistake in mistakes.take():
             warnings.warn(f"{mistake.title}. {mistake.advice}", HandlerWarning, stacklevel=2)
     raise error  # outside of `except`, so that it keeps its own context
+
+
+def _lane_times(timeout_s: float) -> LaneTimes:
+    """Neither we nor MySQL may end the session of a handler that takes its time, as in a debugger."""
+    if timeout_s <= STORE_TIMEOUT_S:
+        return DEFAULT_TIMES
+    idle_s = math.ceil(min(max(timeout_s, DEFAULT_TIMES.wait_timeout_s), _LONGEST_IDLE_S))
+    return LaneTimes(statement_s=timeout_s, wait_timeout_s=idle_s)
 
 
 def apply_sync(

@@ -91,12 +91,18 @@ class _WaitingTask(NamedTuple):
 
 
 async def run_tasks(
-    app: App, *, dsn: str | None = None, name: str | None = None, raise_errors: bool = True
+    app: App,
+    *,
+    dsn: str | None = None,
+    name: str | None = None,
+    raise_errors: bool = True,
+    timeout_s: float = STORE_TIMEOUT_S,
 ) -> list[Event]:
     """Run the tasks that wait in the outbox, one by one, and store each result as `apply` does. Return the results.
 
     `app` can be a Celery app. Tasks that these submit run too. Delays are not waited for, but a new task with a delay
-    is left for the next call, so that a task that submits itself again comes to an end.
+    is left for the next call, so that a task that submits itself again comes to an end. `timeout_s` is the time for
+    storing one result.
 
     A task's exception is raised here. With `raise_errors=False`, the task gets its further attempts at once instead,
     and ends as it would in Orbit, so that `on_failure` is called. The default of `dsn` is Django's test database or
@@ -127,7 +133,7 @@ async def run_tasks(
                 task_fields = {"key": key, "handler": task.handler, "labels": task.labels or None}
                 event = make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **task_fields, **outcome_fields)  # type: ignore[arg-type]
                 events.append(event)
-                store = partial(apply, app, event, dsn=dsn, name=name or receiver_name())
+                store = partial(apply, app, event, dsn=dsn, name=name or receiver_name(), timeout_s=timeout_s)
                 await (store() if raise_errors else _store_with_retries(lane, event, store))
     return events
 
@@ -171,14 +177,18 @@ async def _store_with_retries(lane: Lane, event: Event, store: Callable[[], Awai
 
 
 def run_tasks_sync(
-    app: App, *, dsn: str | None = None, name: str | None = None, raise_errors: bool = True
+    app: App,
+    *,
+    dsn: str | None = None,
+    name: str | None = None,
+    raise_errors: bool = True,
+    timeout_s: float = STORE_TIMEOUT_S,
 ) -> list[Event]:
     """`run_tasks` for a test that is not async."""
     app = as_handler(app)
     app.discover()  # here, because an import may use Django's ORM
-    return asyncio.run(
-        run_tasks(app, dsn=dsn or _dsn_in_celery(app) or get_test_dsn(), name=name, raise_errors=raise_errors)
-    )
+    dsn = dsn or _dsn_in_celery(app) or get_test_dsn()
+    return asyncio.run(run_tasks(app, dsn=dsn, name=name, raise_errors=raise_errors, timeout_s=timeout_s))
 
 
 async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[_WaitingTask]:

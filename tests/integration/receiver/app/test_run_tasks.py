@@ -23,6 +23,19 @@ async def test_one_call_runs_a_chain_once(shop):
     assert len(await shop.sql("SELECT 1 FROM receiver_task_views")) == 3
 
 
+async def test_a_result_function_gets_the_time_that_the_test_names(shop):
+    app = App()
+    task = app.task("paused")(lambda payload: None)
+
+    @task.on_success
+    async def paused(tx, event):
+        await asyncio.Event().wait()
+
+    await shop.commit(task.statement(1))
+    with pytest.raises(TimeoutError, match="timeout_s=1;"):
+        await asyncio.to_thread(run_tasks_sync, app, dsn=shop.dsn, timeout_s=1)
+
+
 async def test_an_explicit_none_is_not_the_default(shop):
     app = App()
 
