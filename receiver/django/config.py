@@ -301,9 +301,23 @@ def query_test_database(query: str) -> list[tuple[Any, ...]]:
 
 
 def _get_test_connection() -> Any:
-    if not is_django_app_ready() or not is_test_database(_get_database_settings()):
+    unmarked = (
+        "this test has no access to Django's test database: mark it with pytest-django's django_db(transaction=True),"
+        " or use a TransactionTestCase. Outside a test of Django, pass dsn"
+    )
+    if not is_django_app_ready():
         raise TypeError(f"dsn is needed, except in a test of Django with {RECEIVER_APP} in INSTALLED_APPS")
-    return import_module("django.db").connections[database_alias()]
+    if not is_test_database(_get_database_settings()):
+        raise TypeError(unmarked)
+    connection = import_module("django.db").connections[database_alias()]
+    was_closed = connection.connection is None
+    try:
+        connection.ensure_connection()
+    except RuntimeError as error:  # another test has set the database up, but pytest-django blocks it for this one
+        raise TypeError(unmarked) from error
+    if was_closed:
+        connection.close()  # nobody else would, in the thread of an async test
+    return connection
 
 
 async def get_test_dsn_async() -> str:
