@@ -53,8 +53,8 @@ def test_the_advised_options_leave_now_unmoved(shop):
 @pytest.mark.parametrize(
     ("options", "session"),
     [
-        ("", (0, "")),
-        (f"?sql_mode={STRICT}", (0, STRICT)),
+        (f"?sql_mode={STRICT}&time_zone=%2B00:00", (0, STRICT)),
+        (f"?sql_mode={STRICT}&time_zone=DEFAULT", (8, STRICT)),
         (INIT_COMMAND, (8, STRICT)),
         (f"{INIT_COMMAND}&time_zone=%2B00:00", (0, STRICT)),
     ],
