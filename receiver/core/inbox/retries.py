@@ -64,6 +64,7 @@ def may_have_relatives(event: Event) -> bool:
 
 
 def is_outdated(event: Event, relatives: Iterable[Standing]) -> bool:
-    """Whether one of these results of the event's family outdates it. Within one task, the version decides instead."""
+    """Whether one of these results of the event's family outdates it. Versions order the failures of one task."""
     own = Standing.of(event)
-    return not own.is_success and any(other.task_id != own.task_id and other.rank > own.rank for other in relatives)
+    higher = (other for other in relatives if other.rank > own.rank)
+    return not own.is_success and any(other.is_success or other.task_id != own.task_id for other in higher)

@@ -261,7 +261,7 @@ class Store:
         events = [record.event for record in newer if record.event_id not in handled_earlier]
         for_handler = [event for event in events if event.task_id not in succeeded_tasks]
         related = [] if calls is None else [event for event in events if may_have_relatives(event)]
-        ranking = self._rank_in_families(related, earlier_names)
+        ranking = self._rank_in_families(related, earlier_names, succeeded_tasks)
         # `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
         answers = await transaction.together(
             *((write, {}) for write in writes),
@@ -279,13 +279,23 @@ class Store:
             await self._call_handler(calls, transaction, for_handler, outdated)
         return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
 
-    def _rank_in_families(self, events: Sequence[Event], earlier_names: Sequence[str]) -> list[BoundStatement]:
-        """Return the statements that enter these results in their families' rows. The last one reads the rows."""
+    def _rank_in_families(
+        self, events: Sequence[Event], earlier_names: Sequence[str], succeeded_tasks: Set[str]
+    ) -> list[BoundStatement]:
+        """Return the statements that enter these results in their families' rows. The last one reads the rows.
+
+        A result that replaces a success in its task's view counts as that success, which would otherwise be forgotten.
+        """
         if not events:
             return []
         queue_id = self.scope["queue_id"]
-        values = sorted((self._family_rows(event, ())[0], Standing.of(event).text) for event in events)
-        rows = [{"queue_id": queue_id, "name": name, "value": value} for name, value in values]
+        rows = []
+        for event in sorted(events, key=family_of):
+            standing = Standing.of(event)
+            if event.task_id in succeeded_tasks:
+                standing = standing._replace(is_success=True)
+            name = families.row_name(self.scope["consumer_name"], family_of(event))
+            rows.append({"queue_id": queue_id, "name": name, "value": standing.text})
         names = [name for event in events for name in self._family_rows(event, earlier_names)]
         return [(families.RAISE_MANY.of(rows), {}), (families.READ, {"queue_id": queue_id, "names": names})]
 

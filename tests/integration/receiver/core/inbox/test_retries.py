@@ -106,6 +106,14 @@ async def test_what_is_not_outdated_reaches_the_handler(receiver, steps, arrival
     assert await calls(receiver) == expected
 
 
+@pytest.mark.parametrize("last", ["first failed", "retry failed"])
+async def test_a_success_stays_final_when_a_restored_orbit_asks_for_a_review(receiver, last):
+    store = store_of(receiver)
+    for event in history("first succeeded", "first needs_review", last):
+        await store.apply(event)
+    assert await calls(receiver) == ["SUCCEEDED"]
+
+
 async def test_an_outdated_result_is_stored_and_logged(receiver):
     store, (review, success) = store_of(receiver), history("first needs_review", "retry succeeded")
     await store.apply(success)
