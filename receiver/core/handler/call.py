@@ -41,7 +41,7 @@ from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.core.handler import running
 from receiver.core.handler.awaits import collect_unawaited_coroutines
-from receiver.core.handler.current import BEFORE_CALL_HOOKS, CURRENT_CALL
+from receiver.core.handler.current import AFTER_CALL_HOOKS, BEFORE_CALL_HOOKS, CURRENT_CALL
 from receiver.core.handler.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, use_encryption_scope
 from receiver.core.handler.ending import run_outcome_callbacks
 from receiver.core.handler.function import UserFunction, why_not_a_handler
@@ -274,7 +274,8 @@ async def _run_in_own_task(
                 await running.run(function, call, list(events))
                 await call.prepare()
                 await own_sessions.check(function)
-            await call.thread.release_connections()
+            for finish in AFTER_CALL_HOOKS:
+                await finish(call)
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop

@@ -1,4 +1,4 @@
-"""The context variable with the running call of the user's handler, and two sets of hooks for `receiver.django`.
+"""The context variable with the running call of the user's handler, and the hooks for `receiver.django`.
 
 This module does not import SQLAlchemy, so a process that only submits tasks can check whether it is inside a handler
 without loading that library.
@@ -20,9 +20,12 @@ CURRENT_CALL: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", 
 BEFORE_CALL_HOOKS: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
 """Awaited before the user's function.
 
-A hook gets the new call, and those earlier calls of the same transaction that have callbacks for its outcome. Django
-needs them if all calls of a transaction must share one `atomic` block, as with a plugin that caches queries.
+A hook gets the new call, and those earlier calls of the same transaction that have callbacks for its outcome. There
+are some if a call is repeated in place, or if `receiver reprocess` runs the events of one subject.
 """
+
+AFTER_CALL_HOOKS: Final[set[Callable[[CallScope], Awaitable[None]]]] = set()
+"""Awaited after the user's function has returned, while the call can still send statements."""
 
 BEFORE_SUBMIT_CHECKS: Final[set[Callable[[], object]]] = set()
 """Checks that run when `outbox.task` builds a task's INSERT outside a handler. `receiver.django` adds one that raises

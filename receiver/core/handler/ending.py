@@ -72,7 +72,6 @@ async def _run_callback(
                 call.thread.add(partial(context.run, callback))
             else:
                 await call.thread.run(partial(context.run, callback))
-                await call.thread.release_connections()
     except TimeoutError:
         if outcome.committed is not None:
             _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_TIMEOUT_S:.0f} s")
