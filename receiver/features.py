@@ -119,3 +119,12 @@ def patch_celery_when_imported() -> None:
             import_module("receiver.celery.running.eager_hook").patch_apply_methods()
 
     call_after_import("celery.app.task", patch)
+
+
+def _hook_into_django() -> None:
+    """Django's ORM must join a handler's transaction even if the project has not installed our app."""
+    if _load("django"):
+        import_module("receiver.django.connection_store").install_hooks()
+
+
+call_after_import("django.db", _hook_into_django)

@@ -5,12 +5,13 @@ tables, and tasks commit with Django's transactions.
 
 apps          installs the patches and checks when Django starts
 hooks         its part in the core's work
+connection_store  gives a handler's code the lent connection, also in a project without this app
 lending       makes Django's ORM use the event's transaction inside a handler
+query_caches  keeps a handler from reading rows that a cache has yet to drop
 cursor        the cursor that Django gets there
-session_settings  reads the session variables of the project's connections, for a handler
+session_settings  finds the project's connection to the receiver's database, and reads its session variables
 installed     whether and where the project has installed the receiver
 routing       what the project's routers declare about its other databases
-missing_app   warns if Django is set up without this app
 config        the receiver's settings from Django's
 management/   `manage.py receiver` and `manage.py orbit`
 embedded/     the second app, for an Orbit in the project's database

@@ -6,7 +6,6 @@ hooks that need them.
 
 from __future__ import annotations
 
-from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from django.apps import AppConfig
@@ -14,29 +13,22 @@ from django.core import checks
 from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
-from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS
-from receiver.core.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
+from receiver.core.handler.current import BEFORE_SUBMIT_CHECKS
 from receiver.django.installed import database_alias
 from receiver.django.under_test import create_test_tables, empty_test_outbox
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
-
-    from orbit.mysql.connection.application import Sample
-    from orbit.mysql.dsn import DSN
-    from receiver.core.handler.scope import CallScope
+    from collections.abc import Sequence
 
 
 class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
-    """Lets a handler use the ORM in the transaction that stores its event, and manages the receiver's tables."""
+    """Manages the receiver's tables, and checks the project's settings."""
 
     name = "receiver.django"
     label = "receiver"
     verbose_name = "Result Inbox"
 
     def ready(self) -> None:
-        SAMPLE_HOOKS.add(_sample_project)
-        BEFORE_CALL_HOOKS.add(_share_transaction)
         BEFORE_SUBMIT_CHECKS.add(_refuse_statements_in_atomic)
         checks.register(_check_spelling)
         # The receiver's tables have no models, so Django itself neither creates nor empties them in a test database.
@@ -62,24 +54,6 @@ def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any
         if migration.app_label == sender.label and not backwards:
             with connections[using].schema_editor(atomic=False) as editor:
                 migration.apply(ProjectState(), editor)
-
-
-def _sample_project(dsn: DSN) -> Sample | None:
-    from receiver.django.session_settings import sample_project  # a web process calls no handler
-
-    return sample_project(dsn)
-
-
-def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> Awaitable[None]:
-    return _install_sharing()(call, earlier_calls)
-
-
-@cache
-def _install_sharing() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
-    """Patch Django's connections at the first call of a handler, so that a web process keeps them as they are."""
-    from receiver.django.lending import install
-
-    return install()
 
 
 def _refuse_statements_in_atomic() -> None:

@@ -175,7 +175,7 @@ def register_database(database: Mapping[str, Any], explicit_dsn: str | None) -> 
 def load_alias_dsn(alias: str) -> DSN:
     """Return the DSN for another entry of DATABASES. Raises SettingsError and InvalidDSN. No I/O."""
     database = import_module("django.db").connections.settings[alias]
-    if _has_option_file(database):
+    if has_option_file(database):
         raise SettingsError("OPTIONS in DATABASES", "names an option file, which the receiver does not read")
     dsn = DSN.parse(build_dsn(database), source=f"DATABASES[{alias!r}]")
     return dsn.following(lambda: _build_dsn_from_backend(alias), BACKEND_DESCRIPTION)
@@ -196,7 +196,7 @@ def _build_dsn_from_backend(alias: str | None = None) -> str:
 
 def build_dsn(database: Mapping[str, Any]) -> str:
     """Return the DSN for an entry of DATABASES. Raises SettingsError. No I/O."""
-    if _has_option_file(database):
+    if has_option_file(database):
         raise SettingsError(DSN_VARIABLE, "must be in Django's settings, because the receiver reads no option file")
     user = quote(_connection_parameter(database, "USER", "user"), safe="")
     password = quote(_connection_parameter(database, "PASSWORD", "password", "passwd"), safe="")
@@ -206,7 +206,7 @@ def build_dsn(database: Mapping[str, Any]) -> str:
     return f"mysql://{user}:{password}@{address}/{name}?{urlencode(query)}"
 
 
-def _has_option_file(database: Mapping[str, Any]) -> bool:
+def has_option_file(database: Mapping[str, Any]) -> bool:
     options = database.get("OPTIONS", {})
     return bool(options.get("read_default_file") or options.get("option_files"))
 

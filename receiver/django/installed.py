@@ -1,7 +1,7 @@
 """Small queries about the Django project in this process: whether it has our apps, and which database they use.
 
-Importing this module does not import Django, and the three functions that test for our apps are safe to call without
-it.
+Importing this module does not import Django, and the functions that test for it or for our apps are safe to call
+without it.
 """
 
 from __future__ import annotations
@@ -51,9 +51,13 @@ def configured_database_name(connection: Any) -> str:
     return str(options.get("database") or options.get("db") or connection.settings_dict["NAME"] or "")
 
 
-def is_django_app_ready() -> bool:
+def is_django_set_up() -> bool:
     apps = getattr(sys.modules.get("django.apps"), "apps", None)
-    return apps is not None and apps.ready and apps.is_installed(RECEIVER_APP)
+    return apps is not None and apps.ready
+
+
+def is_django_app_ready() -> bool:
+    return is_django_set_up() and sys.modules["django.apps"].apps.is_installed(RECEIVER_APP)
 
 
 def has_embedded_app() -> bool:

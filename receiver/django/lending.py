@@ -2,12 +2,11 @@
 
 The handler's writes must commit together with the event, on the receiver's own connection. So during a call
 (`CallScope`), `django.db.connection` is a special DatabaseWrapper that sends its SQL through that connection, inside a
-real `atomic` block. Several calls can share one transaction. The block is left when the receiver knows whether it has
-committed, so Django runs `on_commit` itself.
+real `atomic` block. The block is left when the receiver knows whether it has committed, so Django runs `on_commit`
+itself. A call that uses this connection does not share its transaction with other results.
 
 Some Django plugins, such as query caches, replace the methods of `Atomic`, and keep what they know about the
-transaction in thread-local values. With such a plugin, the calls of one transaction share one block and one thread.
-Otherwise, a cache would not know that an earlier call has changed a row.
+transaction in thread-local values. With such a plugin, each call enters the block in its thread before it begins.
 
 Django has no interface for using a foreign connection, so this relies on its internals. The nox sessions
 `oldest_django` and `newest_django` run it with the oldest and the newest supported version.
@@ -21,7 +20,6 @@ from functools import cache, partial
 from inspect import iscoroutinefunction
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
-from weakref import WeakKeyDictionary
 
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.core.exceptions import SynchronousOnlyOperation
@@ -33,22 +31,21 @@ from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called
+from receiver import features
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.cursor import class_like
-from receiver.core.handler.dbapi import OPEN_SAVEPOINTS
+from receiver.core.handler.dbapi import OPEN_SAVEPOINTS, own_queries
 from receiver.core.handler.ending import log_callback_error
 from receiver.core.handler.guard import WHY_NO_COMMIT, Advice, NotAllowed
 from receiver.core.handler.mistakes import Mistake, MistakeKind
-from receiver.django.config import get_database_name
 from receiver.django.cursor import DjangoCursor
-from receiver.django.installed import database_alias
 from receiver.django.outbox import NoTransaction
+from receiver.django.query_caches import bypass_query_caches
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit.mysql.connection.application import Application
-    from orbit.mysql.transaction import Transaction
     from receiver.core.handler.guard import Savepoint
     from receiver.core.handler.scope import CallScope
     from receiver.core.inbox.calls import TransactionOutcome
@@ -63,84 +60,39 @@ _ASYNC_ATOMIC: Final = Advice(
     "transaction.atomic does not work in async code: remove it, as a handler is atomic already, or use a plain def"
 )
 _ASYNC_HOOK: Final = "on_commit() does not await an async function: pass async_to_sync(function) or a plain function"
-_OTHER_DATABASE: Final = "Django's database is not the receiver's, so its rows cannot commit with the event"
+_READ_COMPILERS: Final = frozenset({"SQLCompiler", "SQLAggregateCompiler"})
 _load_backend: Final = cache(load_backend)
-_databases: Final[WeakKeyDictionary[Transaction, _DatabaseInfo]] = WeakKeyDictionary()
 
 _log: Final = get_logger(__name__)
 
 
-def install() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
-    """Replace Django's store of connections, once. Return the function that must be awaited before each call."""
-    if not isinstance(connections._connections, _ConnectionStore):  # noqa: SLF001
-        connections._connections = _ConnectionStore(connections._connections)  # noqa: SLF001
-    return _share_transaction
-
-
-class _ConnectionStore:
-    """Replaces Django's per-thread store of connections. The code of a call gets the call's wrapper in any thread."""
-
-    def __init__(self, original_store: object) -> None:
-        vars(self)["_original_store"] = original_store
-
-    def __getattr__(self, name: str) -> Any:
-        call = CURRENT_CALL.get()
-        if call is None or call.django_state is None or name != call.django_state.alias:
-            return getattr(self._original_store, name)
-        if call.django_state.call is not call:
-            # The shared block has passed to the next call, so this code has outlived its handler.
-            call.dbapi.refuse_late_use()
-        return call.django_state.wrapper
-
-    def __setattr__(self, name: str, value: object) -> None:
-        setattr(self._original_store, name, value)
-
-    def __delattr__(self, name: str) -> None:
-        delattr(self._original_store, name)
-
-
-async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> None:
+async def lend_transaction(call: CallScope, alias: str, earlier_calls: Sequence[CallScope]) -> None:
     """Give a call its `atomic` block and its thread.
 
     `earlier_calls` have run in the same transaction, and wait for its outcome.
     """
-    # If a handler has set Django up during this transaction, the calls until then have no block.
-    first_block = next((earlier.django_state for earlier in earlier_calls if earlier.django_state is not None), None)
-    block = first_block if first_block is not None and first_block.is_shared else _AtomicBlock(call)
-    call.django_state = block
-    call.thread = block.call.thread  # in a shared block, this is the thread of the previous call
-    block.call = call
+    block = call.django_state = AtomicBlock(call, alias)
     call.end_callbacks.append(block.end_call)
+    if block.has_plugin:
+        call.turn.leave_batch()
+        # In another thread, a cache would not know that an earlier call has changed a row.
+        call.thread = earlier_calls[-1].thread if earlier_calls else call.thread
     # By default, asgiref runs all of the ORM's async methods in one thread. A call that waits there for a row would
     # block the call that has locked it. So each call gets a context with its own thread. That is set directly, because
     # leaving `async with ThreadSensitiveContext()` would wait for the thread, even after a timeout.
     SyncToAsync.thread_sensitive_context.set(context := ThreadSensitiveContext())
     SyncToAsync.context_to_thread_executor[context] = call.thread
     AsyncToSync.executors.current = None  # otherwise, asgiref would prefer the thread of an async test
-    if block.is_shared and first_block is None:
+    if block.has_plugin:
         call.thread.keep_alive = True
-        await call.thread.run(lambda: block.wrapper)  # enters the block in the thread that the plugin will see
+        await call.thread.run(block.enter_for_plugin)
 
 
 def _is_defined_by_django(method: object) -> bool:
     return bool(getattr(method, "__globals__", {}).get("__name__", "").startswith("django."))
 
 
-class _DatabaseInfo:
-    """The entry of DATABASES that has the receiver's tables. Looking it up is slow, so a transaction does it once."""
-
-    def __init__(self, application: Application) -> None:
-        self.alias = database_alias()
-        self.settings = connections.settings[self.alias]
-        self.wrapper_class = original_class = _load_backend(self.settings["ENGINE"]).DatabaseWrapper
-        self.is_receiver_database = (
-            original_class.vendor == "mysql" and get_database_name(self.settings) == application.database
-        )
-        transaction_methods = Atomic.__enter__, Atomic.__exit__, original_class.commit, original_class.rollback
-        self.has_plugin = not all(map(_is_defined_by_django, transaction_methods))
-
-
-class _AtomicBlock:
+class AtomicBlock:
     """The `atomic` block that stands for the event's transaction in Django.
 
     `is_leaving` becomes true when `_leave` begins, and tells Django's own call of `commit` from one by the handler.
@@ -149,26 +101,47 @@ class _AtomicBlock:
     are `on_commit` functions. Nothing can observe the difference, and it saves time.
     """
 
-    def __init__(self, call: CallScope) -> None:
-        self.call = call
-        if (database := _databases.get(call.dbapi.transaction)) is None:
-            database = _databases[call.dbapi.transaction] = _DatabaseInfo(call.dbapi.application)
-        self._database = database
-        self.alias = database.alias
+    def __init__(self, call: CallScope, alias: str) -> None:
+        self.call, self.alias = call, alias
+        self._settings = connections.settings[alias]
+        self._original_class = original = _load_backend(self._settings["ENGINE"]).DatabaseWrapper
+        transaction_methods = Atomic.__enter__, Atomic.__exit__, original.commit, original.rollback
+        self.has_plugin = not all(map(_is_defined_by_django, transaction_methods))
         self._wrapper: Any = None
-        self.is_shared = database.has_plugin and database.is_receiver_database
+        self._hooks: list[_CommitHook] = []
         self.is_leaving = False
-        self.hooks: list[tuple[CallScope, list[_CommitHook]]] = []
 
     @property
     def wrapper(self) -> Any:
         if self._wrapper is None:
-            if not self._database.is_receiver_database:
-                self.call.dbapi.refuse(_OTHER_DATABASE)
-            self._wrapper = _make_wrapper_class(self._database.wrapper_class)(self._database.settings, self)
+            self._wrapper = _make_wrapper_class(self._original_class)(self._settings, self)
             self._atomic = Atomic(self.alias, savepoint=True, durable=False)
             self._atomic.__enter__()
         return self._wrapper
+
+    def enter_for_plugin(self) -> None:
+        """Call this in the thread that the plugin will see."""
+        _ = self.wrapper
+        bypass_query_caches(self.alias)  # cacheops decides on a read before it needs a compiler
+
+    def leave_batch(self) -> None:
+        if not self.call.dbapi.ended:
+            self.call.turn.leave_batch()
+
+    async def send_tasks(self) -> None:
+        """Run the `on_commit` functions that only send a task, as that of Celery's `delay_on_commit` does.
+
+        Their tasks thus commit with the event. After the COMMIT, a crash or a lost answer would lose them for good.
+        """
+        wrapper = self._wrapper
+        if wrapper is None or not wrapper.run_on_commit or wrapper.needs_rollback or self.call.dbapi.failure:
+            return
+        for savepoint_ids, function, robust in wrapper.take_hooks():
+            # An error of a `robust` function must not fail the event, so that one waits for the COMMIT.
+            if not robust and any(feature.only_sends_task(function) for feature in features.in_use()):
+                await self.call.thread.run(function)
+            else:
+                self._hooks.append((savepoint_ids, function, robust))
 
     def end_call(self) -> None:
         """After the handler has ended, fail its event if Django wants a rollback, and collect its `on_commit` hooks."""
@@ -181,25 +154,24 @@ class _AtomicBlock:
             if (error := wrapper.rollback_exc) is not None and call.returned:
                 error.add_note(_CAUGHT_ERROR_ADVICE)
             call.dbapi.fail(error or NotAllowed(_NEEDS_ROLLBACK))
-        if hooks := wrapper.run_on_commit and wrapper.take_hooks():
-            self.hooks.append((call, hooks))
-        if hooks or self.is_shared:
+        self._hooks += wrapper.take_hooks()
+        if self._hooks or self.has_plugin:
             call.outcome_callbacks.append((self._leave, True))  # True runs it in the call's thread
 
     def _leave(self, outcome: TransactionOutcome) -> None:
         """Leave the block, in its thread, once the transaction has ended.
 
-        If the COMMIT got no answer, `outcome.committed` is None. The block is then left as if it had succeeded, but
-        without `on_commit`. A cache thus drops what the handler has changed, which is right in either case, and nothing
-        announces a commit.
+        If it is unknown whether the COMMIT has taken effect, `outcome.committed` is None. The block is then left as if
+        it had, but without `on_commit`. A cache thus drops what the handler has changed, which is right in either case,
+        and nothing announces a commit.
         """
-        if self.is_leaving:  # each call of a shared block has registered this method, but only the first one acts
-            return
         self.is_leaving = True
-        if outcome.committed is None and self.is_shared:
+        if outcome.committed is None and self.has_plugin:
             _wait_for_old_session(self.alias, outcome.wait_sql)
-        if not outcome.committed:
-            self.hooks = []
+        self._wrapper.run_on_commit = [
+            (savepoint_ids, partial(_run_hook, self.call, function, robust=robust), False)
+            for savepoint_ids, function, robust in (self._hooks if outcome.committed and self.call.succeeded else ())
+        ]
         # `Atomic.__exit__` looks its connection up, and must get our wrapper. `_DriverConnection.commit` resets this.
         CURRENT_CALL.set(self.call)
         if outcome.committed is False:
@@ -256,7 +228,7 @@ def _make_wrapper_class(original_class: type) -> type:
         rollback_exc: Exception | None
         run_on_commit: list[_CommitHook]
 
-        def __init__(self, database: dict[str, Any], block: _AtomicBlock) -> None:
+        def __init__(self, database: dict[str, Any], block: AtomicBlock) -> None:
             super().__init__(database, block.alias)
             self._block, self._application = block, block.call.dbapi.application
             # For each hook: the object that identifies it (Django's set of savepoint ids), and how often each open
@@ -266,15 +238,26 @@ def _make_wrapper_class(original_class: type) -> type:
             self.autocommit = True  # so that the block is the outermost one
             self._has_made_cursor = False
             self.inc_thread_sharing()
+            if block.has_plugin:
+                self.ops.compiler = partial(self._find_compiler, self.ops.compiler)
+
+        def _find_compiler(self, find: Callable[[str], type], name: str) -> type:
+            """A read that a cache answers sends no statement. But the cache needs a compiler for its key."""
+            if name in _READ_COMPILERS:
+                self._block.call.dbapi.read_elsewhere()
+                bypass_query_caches(self.alias)
+            return find(name)
 
         @property
         def mysql_server_data(self) -> Any:
             if self._application not in server_data:  # Django asks once for each wrapper
-                server_data[self._application] = super().mysql_server_data
+                with own_queries():
+                    server_data[self._application] = super().mysql_server_data
             return server_data[self._application]
 
         def create_cursor(self, name: str | None = None) -> Any:
             if not self._has_made_cursor:
+                self._block.leave_batch()
                 self._has_made_cursor = True
                 # Django asks for this when it connects. Between two statements, the query would change ROW_COUNT().
                 _ = self.mysql_server_data
@@ -284,6 +267,7 @@ def _make_wrapper_class(original_class: type) -> type:
             """Do nothing, so that an async handler can enter the block on the event loop."""
 
         def on_commit(self, func: Any, robust: bool = False) -> None:
+            self._block.leave_batch()
             call = self._block.call
             if callable(func) and (iscoroutinefunction(inner := called(func)) or isinstance(inner, SyncToAsync)):
                 call.dbapi.refuse(_ASYNC_HOOK)
@@ -307,14 +291,8 @@ def _make_wrapper_class(original_class: type) -> type:
             return [hook for hook in hooks if id(hook[0]) not in undone]
 
         def run_and_clear_commit_hooks(self) -> None:
-            """Run each call's `on_commit` functions separately, so that an error does not skip another call's."""
-            for call, hooks in self._block.hooks:
-                self.run_on_commit = [
-                    (savepoint_ids, partial(_run_hook, call, function, robust=robust), False)
-                    for savepoint_ids, function, robust in (hooks if call.succeeded else ())
-                ]
-                with suppress(BaseException):  # it is logged
-                    call.context.copy().run(super().run_and_clear_commit_hooks)
+            with suppress(BaseException):  # it is logged, and a plugin must not take it for a failed COMMIT
+                super().run_and_clear_commit_hooks()
 
         def savepoint(self) -> Any:
             try:
@@ -349,7 +327,7 @@ def _make_wrapper_class(original_class: type) -> type:
 class _DriverConnection:
     """Stands in for mysqlclient's connection, with only the methods that Django uses for an `atomic` block."""
 
-    def __init__(self, block: _AtomicBlock, driver: Any) -> None:
+    def __init__(self, block: AtomicBlock, driver: Any) -> None:
         self._block, self._driver = block, driver
 
     def cursor(self, cursor: Any = None, cursorclass: Any = None) -> Any:

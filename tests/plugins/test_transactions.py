@@ -117,16 +117,18 @@ def test_events_of_one_group_share_a_cached_row(observe, scenario, row, plugin, 
     assert_agrees(observe, scenario, way, plugin, [row])
 
 
-# A cache that only `after_commit` clears cannot learn of an unanswered COMMIT, because that listener must not run.
-@pytest.mark.parametrize(
-    ("plugin", "committed"),
-    [
-        (plugin, committed)
-        for plugin in CACHES
-        for committed in (True, False)
-        if (plugin, committed) != ("dogpile", True)
-    ],
-)
+@pytest.mark.parametrize("plugin", ["cachalot", "cacheops"])
+def test_a_callback_reads_the_rows_of_its_own_tenant(observe, plugin, way):
+    assert observe("tenants", way, plugin) == 180
+
+
+@pytest.mark.parametrize("plugin", ["cachalot", "cacheops"])
+def test_a_call_reads_what_the_previous_one_has_committed(observe, plugin, way):
+    assert observe("cache_is_not_told_yet", way, plugin) == ["a page reads NEW", "the handler reads PAID"]
+
+
+@either_outcome
+@pytest.mark.parametrize("plugin", CACHES)
 def test_no_cache_keeps_a_wrong_row_after_a_lost_answer(observe, plugin, committed, way):
     seen = observe("lost_answer", way, plugin, committed)
     for moment, row in (("in doubt", "PAID" if committed else "NEW"), ("settled", "PAID")):
@@ -151,11 +153,11 @@ def test_the_committed_row_keeps_its_file_after_a_lost_answer(observe, plugin, c
 
 @either_outcome
 @pytest.mark.parametrize("plugin", ANNOUNCERS)
-def test_nothing_announces_a_commit_whose_answer_is_lost(observe, plugin, committed, way):
+def test_a_commit_is_announced_once_although_its_answer_is_lost(observe, plugin, committed, way):
     seen, once = observe("lost_answer", way, plugin, committed), observe("success", "plain", plugin)["announced"]
     assert once
-    assert seen["in doubt"]["announced"] == []
-    assert seen["settled"]["announced"] == ([] if committed else once)
+    assert seen["in doubt"]["announced"] == (once if committed else [])
+    assert seen["settled"]["announced"] == once
 
 
 @pytest.mark.parametrize("site", SITES)

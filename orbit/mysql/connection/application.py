@@ -96,13 +96,15 @@ class Sample(NamedTuple):
     """The variables of a connection of the application, and the names of those that differ from the server's.
 
     The server does not accept the values of those in `refused` inside a transaction, where we switch the settings.
-    The application is known to have the values of those in `given`, even if they equal the server's.
+    The application is known to have the values of those in `given`, even if they equal the server's. `source` is
+    a framework's name for the connection to our database that the sample stands for.
     """
 
     variables: Mapping[str, str]
     changed: frozenset[str]
     refused: frozenset[str] = frozenset()
     given: frozenset[str] = frozenset()
+    source: str | None = None
 
 
 class Application(NamedTuple):
@@ -110,7 +112,7 @@ class Application(NamedTuple):
 
     `set_statement` changes our session into it, and `set_back` undoes that. `left_out` has the settings of the
     application that it lacks, as `name=value`. `is_zone_assumed` says that it is in UTC only because nothing has named
-    a zone.
+    a zone. `source` is that of the sample.
     """
 
     sql_mode: str
@@ -123,6 +125,7 @@ class Application(NamedTuple):
     set_back: bytes
     left_out: tuple[str, ...]
     is_zone_assumed: bool
+    source: str | None
 
     @property
     def doubles_quotes(self) -> bool:
@@ -155,6 +158,7 @@ def choose_session(server: Server, sample: Sample | None, dsn_zone: str | None) 
         set_back=_set({name: _OURS.get(name, "DEFAULT") for name in ("collation_connection", *assignments)}),
         left_out=() if sample is None else _left_out(sample, values),
         is_zone_assumed=is_zone_assumed,
+        source=None if sample is None else sample.source,
     )
 
 

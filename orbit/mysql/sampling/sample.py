@@ -10,19 +10,20 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.connection.application import ISOLATION, Sample, trial_statements
 from orbit.mysql.connection.blocking import connect_with_defaults
 from orbit.mysql.errors import means_outage
-from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS, errno_of_any_driver
+from orbit.mysql.sampling.frameworks import errno_of_any_driver
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from orbit.mysql.dsn import DSN
+    from orbit.mysql.sampling.frameworks import SampleHook
 
 _NO_LIMIT: Final = 2**64 - 1
 
 
-def take_sample(dsn: DSN) -> Sample | None:
+def take_sample(dsn: DSN, hooks: Sequence[SampleHook]) -> Sample | None:
     """Ask the framework's connection, or else one with the DSN's options. Return None if there is neither."""
-    for hook in tuple(SAMPLE_HOOKS):
+    for hook in hooks:
         if (sample := hook(dsn)) is not None:
             return sample
     return sample_options(dsn) if dsn.session else None

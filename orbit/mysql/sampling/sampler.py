@@ -1,4 +1,4 @@
-"""Take a sample when a lane first needs one, and again when the server's global values have changed."""
+"""Take a sample when a lane first needs one, and again after a change of the server's values or the frameworks."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 from orbit.mysql.errors import Kind, StatementFailed, means_outage
-from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS, errno_of_any_driver
+from orbit.mysql.sampling.frameworks import errno_of_any_driver, ready_hooks
 
 if TYPE_CHECKING:
     from orbit.mysql.connection.application import Sample
     from orbit.mysql.connection.hosts import Hosts
     from orbit.mysql.dsn import DSN
+    from orbit.mysql.sampling.frameworks import SampleHook
 
 _UNREADABLE: Final = "cannot read the application's session settings"
 _NOT_RENEWED: Final = "%s; this connection gives handlers the earlier settings"
@@ -29,6 +30,7 @@ class Sampler:
     def __init__(self) -> None:
         self._sample: Sample | None = None
         self._sampled_defaults: str | None = None
+        self._asked_hooks: tuple[SampleHook, ...] = ()
         self._running: Future[Exception | None] | None = None
 
     async def sample(self, dsn: DSN, server_defaults: str, renewal_s: float) -> Sample | None:
@@ -37,23 +39,26 @@ class Sampler:
         Raises StatementFailed if the first sample cannot be taken. If a later one fails, or takes more than
         `renewal_s`, the earlier one stands in. The application's open connections still have those values too.
         """
-        if server_defaults == self._sampled_defaults or not (dsn.session or SAMPLE_HOOKS):
+        hooks = ready_hooks()
+        is_renewal = self._sampled_defaults is not None and hooks == self._asked_hooks
+        if (is_renewal and server_defaults == self._sampled_defaults) or not (dsn.session or hooks):
             return self._sample
         if self._running is None or self._running.done():
-            self._running = self._start(dsn, server_defaults)
+            self._running = self._start(dsn, server_defaults, hooks)
         finished = asyncio.wrap_future(self._running)
-        if self._sampled_defaults is not None:
+        if is_renewal:
             await _wait_for_renewal(finished, renewal_s)
         elif (error := await finished) is not None:
             raise _explain(error)
         return self._sample
 
-    def _start(self, dsn: DSN, server_defaults: str) -> Future[Exception | None]:
+    def _start(self, dsn: DSN, server_defaults: str, hooks: tuple[SampleHook, ...]) -> Future[Exception | None]:
         from orbit.mysql.sampling.sample import take_sample  # most processes take none
 
         def run() -> None:
             try:
-                self._sample, self._sampled_defaults = take_sample(dsn), server_defaults
+                self._sample = take_sample(dsn, hooks)
+                self._sampled_defaults, self._asked_hooks = server_defaults, hooks
             except Exception as error:  # noqa: BLE001 - the application's code can raise anything
                 finished.set_result(error)
             else:

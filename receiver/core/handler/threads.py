@@ -4,8 +4,7 @@ Each call has its own thread instead of one from a pool, so that no thread-local
 
 Plugins of Django and SQLAlchemy keep what they know about a transaction in thread-local values. So with `keep_alive`, a
 thread lasts until the transaction's outcome is known. It then runs all blocking work of its call: the function,
-Django's async methods, and the callbacks after the COMMIT. Django opens its connections per thread, so a thread that
-waits must give them up, or a batch would hold one for each of its calls.
+Django's async methods, and the callbacks after the COMMIT.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ import traceback
 from collections import deque
 from concurrent.futures import Executor, Future
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -47,7 +46,7 @@ class HandlerThread(Executor):
     """
 
     def __init__(self) -> None:
-        self.keep_alive = self._has_connections = False
+        self.keep_alive = False
         # `_in_function` is true while a job from `run` is unfinished, whereas `is_busy` counts every job.
         self._closed = self._in_function = False
         # The running job stays at the front until it has ended.
@@ -134,14 +133,6 @@ class HandlerThread(Executor):
             for _, on_job_done in jobs:
                 on_job_done(None, error)
 
-    async def release_connections(self) -> None:
-        """Close the connections that Django has opened in this thread, if it stays alive. Safe to cancel."""
-        if self._has_connections and not self.is_busy:
-            # In a call's context, Django would hand out the event's connection instead of the thread's.
-            await self.run(partial(Context().run, _close_idle_django_connections))
-        if self._spare is not None:
-            await self._spare.release_connections()
-
     def close(self) -> None:
         """Let the thread end with its last job."""
         self._closed = True
@@ -175,28 +166,8 @@ class HandlerThread(Executor):
             outcome = job(), None
         except BaseException as error:  # noqa: BLE001 - raised by the caller
             outcome = None, error
-        self._has_connections = self.keep_alive and bool(_idle_django_connections())
         self._jobs.popleft()  # first, because the caller's next job must find the thread free
         on_done(*outcome)
-
-
-def _idle_django_connections() -> list[Any]:
-    """Return this thread's open connections of Django, except those on which the user has begun a transaction."""
-    if (connections := getattr(sys.modules.get("django.db"), "connections", None)) is not None:
-        with suppress(Exception):  # Django can be imported without settings
-            wrappers = connections.all(initialized_only=True)
-            return [
-                wrapper
-                for wrapper in wrappers
-                if wrapper.connection is not None and wrapper.autocommit and not wrapper.in_atomic_block
-            ]
-    return []
-
-
-def _close_idle_django_connections() -> None:
-    for wrapper in _idle_django_connections():
-        with suppress(Exception):  # Django drops the connection anyway
-            wrapper.close()
 
 
 def _close_django_connections() -> None:

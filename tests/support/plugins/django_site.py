@@ -60,6 +60,7 @@ def set_up(name, dsn, folder):
 
 
 transaction = atomic
+on_commit = django.db.transaction.on_commit
 
 
 def savepoint(_):

@@ -66,6 +66,11 @@ class Journal:
             cursor.execute(f"SELECT state FROM {table} WHERE id = %s", (key,))
             return next((state for (state,) in cursor), None)
 
+    def commit(self, table, key, state):
+        """Change an order's state, past every framework and cache."""
+        with self._lock, self._connection.cursor() as cursor:
+            cursor.execute(f"UPDATE {table} SET state = %s WHERE id = %s", (state, key))
+
     def note(self, table, key, callback):
         self.callbacks[key].append(f"{callback} sees {self.committed(table, key)}")
 

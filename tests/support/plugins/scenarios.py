@@ -145,6 +145,33 @@ def second_event_writes_what_the_first_read(way, plugin):
     return _seen(order)
 
 
+def tenants(way, plugin):
+    """Return how many callbacks read their own tenant's order, if the tenant is a thread-local value."""
+    orders, current, right = [Order(way, plugin) for _ in range(6)], threading.local(), []
+
+    def call_for(order):
+        def read_own():
+            right.append(plugin.read(None, current.key) == f"of {order.key}")
+
+        def step(session):
+            current.key = order.key
+            order.write(f"of {order.key}")(session)
+            way.site.on_commit(read_own)
+
+        return [step]
+
+    way.backlog([call_for(order) for order in orders * 30])
+    return sum(right)
+
+
+def cache_is_not_told_yet(way, plugin):
+    """The previous call's COMMIT has ended its turn, but its thread has yet to invalidate the cache."""
+    order = Order(way, plugin)
+    journal.commit(plugin.table, order.key, "PAID")
+    assert way.alone([order.read])
+    return order.reads
+
+
 def lost_answer(way, plugin, committed):
     order = Order(way, plugin)
     fault = DropCommitOk() if committed else CutBeforeCommit()

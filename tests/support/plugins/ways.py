@@ -1,6 +1,7 @@
 """The ways to run a transaction: the framework's own, and the receiver's with a plain or an async handler.
 
-A transaction is a list of calls, one for each event. A call is a list of steps, which are functions of the session.
+A transaction is a list of calls, one for each event. It only has several where `receiver reprocess` runs the events of
+one subject. A call is a list of steps, which are functions of the session.
 """
 
 import asyncio
@@ -12,12 +13,12 @@ from dataclasses import replace
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.lane import Lane
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.calls import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.testing import QUEUE_ID, apply, make_event
 from tests.support.database.lanes import PATIENT
+from tests.support.receiver.storing import in_sequence, store_all
 from toxiproxy import HoldCommit, MySQLProxy
 
 DEADLINE_S = 60
@@ -84,10 +85,15 @@ class Receiver(Way):
 
     def transact(self, *calls, before_commit=None):
         """Return whether the calls were committed. `before_commit` runs while a proxy holds the COMMIT back."""
-        # The store calls the handler in the order of the tasks' ids.
-        events = sorted((make_event() for _ in calls), key=lambda event: event.task_id)
+        events = [make_event() for _ in calls]
         group = list(zip(events, calls, strict=True))
         return _wait(self._store(self._lane, group) if before_commit is None else self._held(group, before_commit))
+
+    def backlog(self, calls):
+        """Let the inbox's queue choose the transactions for these calls."""
+        events = [make_event() for _ in calls]
+        handler = Handler(self._handler({event.event_id: call for event, call in zip(events, calls, strict=True)}))
+        assert all(outcome.applied for outcome in _wait(store_all(self._dsn, handler, events)))
 
     def lose_commit(self, fault, call):
         """Run a call whose COMMIT gets no answer. Return a function that stores the same event again."""
@@ -136,17 +142,20 @@ class Receiver(Way):
         return Lane(self._dsn.with_host("127.0.0.1", proxy.port), name="plugins", times=replace(PATIENT, **times))
 
     async def _store(self, lane, group):
-        # The queue would form the groups by the handler's speed, which depends on the machine's load.
+        events = [event for event, _ in group]
         handler = Handler(self._handler({event.event_id: call for event, call in group}))
-        store = UncheckedStore(lane, consumer_name="plugins", queue_id=QUEUE_ID, on_result=handler)
-        deadline = _loop.time() + DEADLINE_S
         try:
-            verdicts = await store.apply_batch([event for event, _ in group], deadline, HandlerCalls(handler, deadline))
+            if len(events) > 1:
+                await in_sequence(lane, handler, events)
+                return True
+            # With a name of its own, it has its own turn. So a scenario can run one while another is still open.
+            store = UncheckedStore(lane, consumer_name=events[0].event_id, queue_id=QUEUE_ID, on_result=handler)
+            await store.apply(events[0], budget_s=DEADLINE_S)
         except HandlerFailed as failed:
             if isinstance(failed.error, Planned):
                 return False
             raise failed from failed.error
-        return all(verdict.applied for verdict in verdicts)
+        return True
 
     def _handler(self, calls):
         def plain(transaction, event):

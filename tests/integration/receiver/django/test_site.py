@@ -13,7 +13,6 @@ import pytest
 from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
 from orbit.sdk import OrbitClient
 from receiver.core.records.migrate import migrate
-from tests.support.checkout import ROOT
 from tests.support.database.admin import disconnect, named_rows
 from tests.support.database.copies import install_or_copy
 from tests.support.receiver.fixtures.process import (
@@ -72,7 +71,7 @@ async def variables(site, dsn, tmp_path, node, credentials, api):
 
 
 async def test_the_sites_own_tests_pass(site):
-    assert "Ran 20 tests" in await manage("test", f"{SITE}.shop.checks", variables=site)
+    assert "Ran 23 tests" in await manage("test", f"{SITE}.shop.checks", variables=site)
     assert "consume" in await manage("help", "receiver", variables=site)
 
 
@@ -83,7 +82,7 @@ async def test_a_site_tests_its_tasks_without_orbit(site):
 @pytest.mark.skipif(sys.executable != PYTHON, reason="the other environments have no Celery")
 async def test_a_site_tests_its_celery_tasks(site):
     said = await manage("test", f"{SITE}.wallets.checks", f"--settings={SITE}.with_celery", variables=site)
-    assert "Ran 7 tests" in said
+    assert "Ran 10 tests" in said
 
 
 @pytest.mark.parametrize(
@@ -193,28 +192,6 @@ async def test_a_site_without_the_app_or_with_another_database_is_told(dsn, vari
 
     variables["RECEIVER_HANDLER"] = f"{SITE}.without_app:on_async_result"
     async with SiteProcess("consume", variables=variables, module=None) as process:
-        lines = await process.logged(message("handler mistake"), count=2)
         await process.logged(outcome("applied"))
-    assert all(f"{ROOT}/tests/support/django_site/shop/results.py:" in line["reason"] for line in lines)
-
-
-async def test_a_site_without_the_app_is_warned_before_any_result(dsn, variables):
-    variables |= {
-        "DJANGO_SETTINGS_MODULE": f"{SITE}.settings",
-        "SITE_WITHOUT_APP": "1",
-        "ORBIT_RECEIVER_DSN": dsn.render(),
-        "RECEIVER_HANDLER": f"{SITE}.without_app:on_async_result",
-    }
-    remedy = 'INSTALLED_APPS += ["receiver.django"]'
-    async with SiteProcess("doctor", variables=variables, module=None) as process:
-        code, out = await process.ended()
-    assert code == 0, out
-    assert remedy in out, out
-    async with SiteProcess("consume", variables=variables, module=None) as process:
-        (warning,) = await process.logged(message("django app missing"))
-    assert remedy in warning["todo"]
-
-    del variables["SITE_WITHOUT_APP"]
-    async with SiteProcess("doctor", variables=variables, module=None) as process:
-        code, out = await process.ended()
-    assert (code, remedy in out) == (0, False), out
+    assert len(await named_rows(dsn, "SELECT 1 FROM bookings")) == 1
+    assert not any(map(message("handler mistake"), process.log))

@@ -4,11 +4,12 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from unittest.mock import patch
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from asgiref.sync import async_to_sync, sync_to_async
 from django import db
@@ -16,20 +17,21 @@ from django.db import IntegrityError, connection, transaction
 from django.db.models import F
 from django.test import TestCase, TransactionTestCase
 
+from orbit.mysql.connection.blocking import connect_with_defaults
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from receiver import Router
 from receiver.core.handler.call import Handler
 from receiver.core.handler.guard import NotAllowed
-from receiver.core.inbox.calls import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.django import outbox
 from receiver.django.config import get_test_dsn
 from receiver.outbox import task
-from receiver.testing import HandlerWarning, apply, apply_sync, make_event, submitted_sync
+from receiver.testing import QUEUE_ID, HandlerWarning, apply, apply_sync, make_event, submitted_sync
 from tests.support.django_site.shop.models import Booking, Order, Thing
 from tests.support.django_site.shop.results import on_async_result, on_result
+from tests.support.receiver.storing import in_sequence, store_all
 
 VALUES = {
     "name": "it's \\ 100% 结果 🙂",
@@ -271,7 +273,7 @@ class Handlers(TransactionTestCase):
         run(partial(register, partial(async_to_sync(later), "wrapped")))
         assert names() == {"before", "after", "wrapped"}
 
-    def test_a_plugin_sees_one_block_in_one_thread_for_a_whole_group(self):
+    def test_a_plugin_sees_the_calls_of_one_subject_in_one_thread(self):
         seen, enter, leave = [], transaction.Atomic.__enter__, transaction.Atomic.__exit__
 
         def note(what):
@@ -292,12 +294,8 @@ class Handlers(TransactionTestCase):
                 raise LookupError
 
         async def store(dsn, *keys):
-            events, deadline = [make_event(key=key) for key in keys], asyncio.get_running_loop().time() + 60
             async with Lane(dsn, name="checks") as lane:
-                inbox = UncheckedStore(
-                    lane, consumer_name="checks", queue_id=events[0].queue_id, on_result=Handler(handler)
-                )
-                await inbox.apply_batch(events, deadline, HandlerCalls(inbox.on_result, deadline))
+                await in_sequence(lane, Handler(handler), [make_event(key=key) for key in keys])
 
         dsn = DSN.parse(get_test_dsn())
         with patch.multiple(transaction.Atomic, __enter__=entered, __exit__=left), self.assertLogs("receiver", "ERROR"):
@@ -305,9 +303,64 @@ class Handlers(TransactionTestCase):
             assert len({thread for _, thread in seen}) == 1
             self.assertRaises(HandlerFailed, asyncio.run, store(dsn, "c", "bad"))
         assert [what for what, _ in seen] == [
-            *("enter", "on_commit", "on_commit", "leave with 2 rows"),
-            *("enter", "roll back"),
+            *("enter", "enter", *("on_commit", "leave with 2 rows") * 2),
+            *("enter", "enter", "roll back", "roll back"),
         ]
+
+    def test_no_call_is_repeated_for_a_neighbours_failure(self):
+        for use in (make, lambda name: transaction.on_commit(partial(make, name))):
+            calls, keys = [], [str(uuid4()) for _ in range(60)]
+
+            def handler(_, event, use=use, calls=calls, keys=keys):
+                use(event.key)
+                calls.append(event.key)
+                assert event.key not in keys[9::10]
+
+            good = set(keys) - set(keys[9::10])
+            asyncio.run(store_all(DSN.parse(get_test_dsn()), Handler(handler), [make_event(key=key) for key in keys]))
+            assert sorted(key for key in calls if key in good) == sorted(good)
+            assert names() & set(keys) == good
+
+    def test_calls_that_only_insert_run_side_by_side(self):
+        both = threading.Barrier(2, timeout=30)
+
+        def handler(_, event):
+            make(event.key)
+            if event.key != "first":
+                both.wait()
+
+        # With other settings than in the other tests, Django asks for the server's data again in the first call.
+        dsn, shared = replace(DSN.parse(get_test_dsn()), time_zone="+01:00"), Handler(handler)
+
+        async def store(key):
+            async with Lane(dsn, name="checks") as lane:
+                inbox = UncheckedStore(lane, consumer_name="checks", queue_id=QUEUE_ID, on_result=shared)
+                await inbox.apply(make_event(key=key), budget_s=60)
+
+        async def store_three():
+            await store("first")
+            await asyncio.gather(store("a"), store("b"))
+
+        asyncio.run(store_three())
+        assert names() == {"first", "a", "b"}
+
+    def test_a_read_that_a_cache_answers_takes_the_turn(self):
+        dsn, enter = DSN.parse(get_test_dsn()), transaction.Atomic.__enter__
+
+        def locked_rows():
+            with connect_with_defaults(dsn) as other, other.cursor() as cursor:
+                cursor.execute("SELECT COUNT(*) FROM receiver_state")
+                ((rows,),) = cursor.fetchall()
+                return rows - cursor.execute("SELECT 1 FROM receiver_state FOR SHARE SKIP LOCKED")
+
+        def handler(_, event):
+            before = locked_rows()
+            Thing.objects.all().query.get_compiler("default").as_sql()  # as a cache does for its key
+            assert locked_rows() == before + 1
+
+        apply_sync(lambda tx, _: tx.fetch("SELECT 1"), make_event())  # creates the row of the turn
+        with patch.object(transaction.Atomic, "__enter__", lambda block: enter(block)):  # noqa: PLW0108 - a plugin
+            apply_sync(handler, make_event())
 
     def test_async_methods_work_under_a_plain_functions_own_loop(self):
         run(lambda _: asyncio.run(Thing.objects.acreate(name="own loop")).name)

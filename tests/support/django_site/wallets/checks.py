@@ -6,11 +6,16 @@ from contextlib import suppress
 from asgiref.sync import async_to_sync
 from django.db import connection, connections, transaction
 from django.test import TransactionTestCase
+from kombu.exceptions import EncodeError
 
+from orbit.mysql.dsn import DSN
+from orbit.mysql.errors import CommitUnconfirmed
 from receiver.django import app
-from receiver.testing import run_tasks_sync, submitted_sync
+from receiver.django.config import get_test_dsn
+from receiver.testing import apply, apply_sync, make_event, run_tasks_sync, submitted_sync
 from tests.support.django_site.shop.models import Thing
 from tests.support.django_site.wallets.tasks import attach, credit, hasty, patient, receipt, weigh
+from toxiproxy import DropCommitOk, MySQLProxy
 
 
 async def view(name):
@@ -77,3 +82,55 @@ class Sending(TransactionTestCase):
         self.assertEqual(self.names(), ["alone 400000", "body 600000", "kept 400000"])
         with connection.cursor() as cursor:
             self.assertEqual(cursor.execute("SELECT DISTINCT sha256 FROM receiver_bodies"), 3)
+
+
+class InAHandler(TransactionTestCase):
+    def sent(self):
+        with connection.cursor() as cursor:
+            return cursor.execute("SELECT 1 FROM receiver_outbox")
+
+    def test_each_row_has_its_task_although_answers_to_commits_are_lost(self):
+        def handler(_, event):
+            Thing.objects.create(name=event.key)
+            transaction.on_commit(lambda: 1 / 0)  # like a crash, this keeps later callbacks from running
+            receipt.delay_on_commit(event.key)
+
+        async def store(dsn):
+            async with MySQLProxy(*dsn.hosts[0]) as proxy:
+                through = dsn.with_host("127.0.0.1", proxy.port).render()
+                for number in range(60):
+                    event = make_event(key=str(number))
+                    if number % 20 == 1:
+                        armed = proxy.arm(DropCommitOk())
+                        with suppress(CommitUnconfirmed):
+                            await apply(handler, event, dsn=through)
+                        assert armed.fired
+                    await apply(handler, event, dsn=dsn.render())
+
+        with self.assertLogs("receiver", "ERROR"):
+            asyncio.run(store(DSN.parse(get_test_dsn())))
+        self.assertEqual((Thing.objects.count(), self.sent()), (60, 60))
+
+    def test_the_task_is_sent_as_at_the_end_of_the_transaction(self):
+        def handler(tx, _):
+            with suppress(KeyError), transaction.atomic():
+                receipt.delay_on_commit("undone")
+                raise KeyError
+            with suppress(KeyError), tx.session.begin_nested():
+                receipt.delay_on_commit("undone too")
+                raise KeyError
+            receipt.delay_on_commit(names := [])
+            names.append("added later")
+
+        apply_sync(handler, make_event())
+        run_tasks_sync(app)
+        self.assertEqual(Thing.objects.get().name, "receipt for ['added later']")
+
+    def test_a_task_that_cannot_be_sent_fails_the_result(self):
+        async def handler(_, event):
+            await Thing.objects.acreate(name=event.key)
+            receipt.delay_on_commit("a" if event.key == "good" else object())
+
+        apply_sync(handler, make_event(key="good"))
+        self.assertRaises(EncodeError, apply_sync, handler, make_event(key="bad"))
+        self.assertEqual((Thing.objects.get().name, self.sent()), ("good", 1))

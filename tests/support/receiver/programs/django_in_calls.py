@@ -1,118 +1,98 @@
-"""Stores events with a handler that uses Django, and prints what happened as JSON.
+"""Stores events with a handler that uses Django's ORM, and prints their outcomes as JSON.
 
-The arguments are the name of a scenario and its options. SITE_DATABASE has the DSN. Django is not imported at the top.
+SITE_DATABASE has Django's database, and RECEIVERS_DATABASE the receiver's. The arguments are options:
+
+app          the project has installed ours
+late         Django is only imported and set up by a call
+other_alias  the database is not Django's default one
+async        the handler is async
+backlog      40 results go through the inbox's queue, whose connections have had calls without Django
 """
 
 import asyncio
 import json
 import os
 import sys
+import threading
+from functools import cache
 
-from sqlalchemy import event as sqlalchemy_event
+import pymysql
 
 from orbit.mysql.dsn import DSN
-from orbit.mysql.lane import Lane
-from receiver import Router
 from receiver.core.handler.call import Handler
-from receiver.core.handler.mistakes import Mistakes
-from receiver.core.inbox.calls import TransactionOutcome
-from receiver.core.inbox.outcome import HandlerFailed
-from receiver.testing import make_event
+from receiver.testing import apply, make_event
+from tests.support.receiver.storing import store_all
+
+OPTIONS = set(sys.argv[1:])
+ALIAS = "orders" if "other_alias" in OPTIONS else "default"
+_setting_up = threading.Lock()
 
 
+@cache
 def set_up_django():
+    """Return the model of the table `notes`."""
     import django
+    from django.conf import settings
 
-    os.environ["DJANGO_SETTINGS_MODULE"] = "tests.support.django_site.settings"
+    pymysql.install_as_MySQLdb()
+    dsn = DSN.parse(os.environ["SITE_DATABASE"])
+    ((host, port),) = dsn.hosts
+    database = {"ENGINE": "django.db.backends.mysql", "NAME": dsn.database, "HOST": host, "PORT": port}
+    database |= {"USER": dsn.user, "PASSWORD": dsn.password}
+    database["OPTIONS"] = {"init_command": "SET div_precision_increment = 9"}
+    settings.configure(
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}, ALIAS: database},
+        INSTALLED_APPS=["tests.support.django_site.shop", *(["receiver.django"] if "app" in OPTIONS else [])],
+    )
     django.setup()
+    from django.db import models
+
+    class Note(models.Model):
+        name = models.CharField(max_length=50, primary_key=True)
+
+        class Meta:
+            app_label, db_table = "shop", "notes"
+
+    return Note
 
 
-def execute(sql, *values, using="default"):
-    from django.db import connections
+def write(_, event):
+    if event.key == "before Django":
+        return
+    with _setting_up:
+        model = set_up_django()
+    from django.db.models.expressions import RawSQL
 
-    with connections[using].cursor() as cursor:
-        return cursor.execute(sql, values)
-
-
-async def run_batch(function, size, mistakes=None):
-    """Make all calls in one transaction. The inbox would choose the size by the machine's speed."""
-    handler, waiting = Handler(function, mistakes), []
-
-    async def work(transaction):
-        for number in range(size):
-            await handler.invoke(transaction, [make_event(key=str(number))], waiting)
-
-    async with Lane(DSN.parse(os.environ["SITE_DATABASE"]), name="test") as lane:
-        await lane.run(work, budget_s=100)
-        await handler.finish(waiting, TransactionOutcome(committed=True))
+    name = RawSQL("CONCAT(%s, ' with ', @@div_precision_increment, ' digits')", [event.key])
+    model.objects.using(ALIAS).create(name=name)
+    if event.key == "bad":
+        raise LookupError
 
 
-async def late_import(kind):
-    def handler(transaction, event):
-        transaction.fetch("SELECT 1 FROM notes")  # MySQL only begins a transaction with a statement
-        set_up_django()
-        # With a listener, the next call of the batch finds this one waiting for the COMMIT.
-        sqlalchemy_event.listen(transaction.session, "after_commit", lambda _: None)
-        execute("INSERT INTO notes VALUES (%s)", event.key)
-
-    (router := Router()).on("*")(handler)
-    assert "django" not in sys.modules
-    try:
-        await run_batch(router if kind == "router" else handler, 2, mistakes := Mistakes())
-    except HandlerFailed as failed:
-        return type(failed.error).__name__
-    return mistakes.count
-
-
-async def early_import():
-    set_up_django()
-    import django.db.backends.utils  # noqa: F401 - as the site's first query does
-
-    def handler(transaction, event):
-        transaction.fetch("SELECT 1 FROM notes")
-        execute("INSERT INTO notes VALUES (%s)", event.key)
-
-    await run_batch(handler, 1, mistakes := Mistakes())
-    return mistakes.count
-
-
-async def callbacks(kind, size):
-    """Return how many callbacks have found their row."""
+async def write_async(transaction, event):
     set_up_django()
     from asgiref.sync import sync_to_async
-    from django.db.transaction import on_commit
 
-    found = []
+    await sync_to_async(write)(transaction, event)
 
-    def read(event):
-        found.append(execute("SELECT 1 FROM notes WHERE name = %s", event.key))
 
-    def plain(_, event):
-        execute("INSERT INTO notes VALUES (%s)", event.key)
-        on_commit(lambda: read(event))
+async def outcome_of(key, dsn):
+    try:
+        return await apply(write_async if "async" in OPTIONS else write, make_event(key=key), dsn=dsn, timeout_s=60)
+    except (LookupError, ValueError) as error:
+        return type(error).__name__
 
-    def other_alias(transaction, event):
-        execute("SELECT 1", using="second")
-        plain(transaction, event)
 
-    async def asynchronous(transaction, event):
-        await sync_to_async(other_alias)(transaction, event)
-
-    def after_commit(transaction, event):
-        execute("INSERT INTO notes VALUES (%s)", event.key)
-        sqlalchemy_event.listen(transaction.session, "after_commit", lambda _: read(event))
-
-    handlers = {
-        "on_commit": plain,
-        "other_alias": other_alias,
-        "async": asynchronous,
-        "own_loop": lambda *arguments: asyncio.run(asynchronous(*arguments)),
-        "after_commit": after_commit,
-    }
-    await run_batch(handlers[kind], int(size))
-    return sum(found)
+async def main(dsn):
+    assert ("django" in sys.modules) != ("late" in OPTIONS)
+    if "backlog" not in OPTIONS:
+        return [await outcome_of(key, dsn) for key in ("good", "bad")]
+    events = [make_event(key=key) for key in ["before Django"] * 20 + [str(number) for number in range(40)]]
+    outcomes = await store_all(DSN.parse(dsn), Handler(write), events)
+    return [getattr(outcome, "outcome", repr(outcome)) for outcome in outcomes[20:]]
 
 
 if __name__ == "__main__":
-    scenario = {"early_import": early_import, "late_import": late_import, "callbacks": callbacks}[sys.argv[1]]
-    print(json.dumps(asyncio.run(scenario(*sys.argv[2:]))))
+    if "late" not in OPTIONS:
+        set_up_django()
+    print(json.dumps(asyncio.run(main(os.environ["RECEIVERS_DATABASE"]))))

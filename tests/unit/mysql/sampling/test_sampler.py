@@ -24,9 +24,9 @@ def renewal():
 @pytest.fixture
 async def sampler(monkeypatch, renewal):
     sampler = Sampler()
-    monkeypatch.setattr(TAKE_SAMPLE, lambda _: FIRST)
+    monkeypatch.setattr(TAKE_SAMPLE, lambda *_: FIRST)
     await sampler.sample(SHOP, "old defaults", 30)
-    monkeypatch.setattr(TAKE_SAMPLE, lambda _: renewal.result())
+    monkeypatch.setattr(TAKE_SAMPLE, lambda *_: renewal.result())
     return sampler
 
 

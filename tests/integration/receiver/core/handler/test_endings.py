@@ -1,5 +1,4 @@
 """What becomes of a call's session, listeners and threads after the function has returned."""
-# ruff: noqa: F811 - the imported fixture is an argument
 
 import asyncio
 import gc
@@ -18,7 +17,6 @@ from receiver.core.handler.call import Handler
 from receiver.core.handler.mistakes import Mistakes
 from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S, until
-from tests.support.receiver.fixtures.django_connections import connections  # noqa: F401 - a fixture
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, Note, add, apply, event_of, notes
 from tests.support.timeouts import time_out
@@ -202,17 +200,6 @@ async def test_an_integration_hears_of_the_start_and_the_end_of_a_call(lane, mon
     await apply(lane, lambda *_: heard.append("call"))
     assert heard == ["before", "call", "end"]
     await until(lambda: not used[0].is_alive())
-
-
-async def test_a_thread_that_waits_for_the_commit_keeps_no_connection_of_django(lane, connections):
-    still_open = []
-
-    def handler(tx, _):
-        connections.open()
-        event.listen(tx.session, "after_commit", lambda _: still_open.append(len(connections.still_open)))
-
-    await apply(lane, handler)
-    assert still_open == [0]
 
 
 async def test_a_plain_function_is_flushed_in_its_own_thread(lane):

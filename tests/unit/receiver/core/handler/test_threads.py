@@ -81,11 +81,3 @@ async def test_a_thread_that_cannot_start_fails_its_function(thread, monkeypatch
 async def test_djangos_connection_is_closed_when_the_thread_ends(thread, connections):
     await thread.run(connections.open)
     await until(lambda: not connections.still_open)
-
-
-async def test_threads_that_wait_give_up_djangos_connections(thread, connections):
-    await submitted(thread, connections.open)
-    await thread.run(lambda: thread.submit(connections.open).result(DEADLINE_S))
-    assert len(connections.still_open) == 2
-    await thread.release_connections()
-    assert not connections.still_open
