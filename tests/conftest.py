@@ -37,6 +37,7 @@ pytest_plugins = (
     "tests.support.processes.sandbox_runs",  # runs
     "tests.support.receiver.fixtures.database",  # receiver
     "tests.support.remembered",  # remembered
+    "tests.support.session_factories",
     "tests.support.wire.reserved_names",
 )
 

@@ -20,7 +20,7 @@ statements       no I/O: table names and MySQL's error numbers, shared with `fir
 transaction      the interface of a call's transaction
 atomic           that transaction on Django's connection
 sessions         that transaction on an engine of SQLAlchemy, with the next seven modules
-default_bind     which engine of a session gets our rows
+default_bind     warns if a session also writes through another engine
 sources          where a call gets its session, and how that reaches the function
 binding          which sessions use the call's connection
 guarded          turns the function's COMMIT into a savepoint

@@ -2,26 +2,22 @@
 
 A session that uses this connection is called covered. Importing this module registers the listeners at its end for all
 sessions and engines. They do nothing outside of `once`.
-
-The connection takes the place of its engine after a session has chosen that engine. So `get_bind` can be anything, and
-a scoped session stays covered when `remove()` or another app context of Flask replaces it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session
 
+from receiver.core.handler.binding import Connect, SessionBinding, active_binding
 from receiver.receipts.commits import warn_about_commit
 from receiver.receipts.pending_work import SESSION_CONNECTIONS, WRITING_TRANSACTIONS, is_write
 from receiver.receipts.runs import logged_error
@@ -29,17 +25,15 @@ from receiver.receipts.runs import logged_error
 if TYPE_CHECKING:
     from receiver.receipts.guarded import CommitGuard
 
-_CURRENT_BINDING: Final[ContextVar[Binding | None]] = ContextVar("receiver_once_binding", default=None)
 
-
-class Binding:
+class Binding(SessionBinding):
     """Binds sessions to the guard's connection for one call of the function.
 
     `once` can call the function again after a rollback. `stale` has the ORM instances that such earlier calls added.
     """
 
     def __init__(self, guard: CommitGuard, stale: WeakSet[InstanceState[Any]]) -> None:
-        self.guard, self.is_active = guard, False
+        self.guard = guard
         self._engine, self._owner = guard.connection.engine, _thread_and_task()
         self._sessions: list[Session] = []
         self._registries: set[scoped_session[Any]] = set()
@@ -54,15 +48,13 @@ class Binding:
     @contextmanager
     def activate(self) -> Iterator[None]:
         """Apply the binding in a block. Then the sessions commit or roll back, so that none keeps the connection."""
-        token, self.is_active = _CURRENT_BINDING.set(self), True
         try:
-            yield
-            for session in reversed(self._sessions):
-                if session.in_transaction() and not self.guard.is_broken:
-                    session.commit()
+            with self.applied():
+                yield
+                for session in reversed(self._sessions):
+                    if session.in_transaction() and not self.guard.is_broken:
+                        session.commit()
         finally:
-            self.is_active = False
-            _CURRENT_BINDING.reset(token)
             for session in reversed(self._sessions):
                 with suppress(SQLAlchemyError):
                     session.rollback()
@@ -106,9 +98,13 @@ class Binding:
         if self.covers(session):
             self._added.add(state)
 
+    def take_over(self, transaction: SessionTransaction) -> None:
+        if transaction.parent is None:  # the others get their connections from it
+            super().take_over(transaction)
+
     def connect(
-        self, transaction: SessionTransaction, default_connect: Callable[..., Any], bind: Any, options: Any
-    ) -> Any:
+        self, transaction: SessionTransaction, default_connect: Connect, bind: Engine | Connection, options: Any
+    ) -> Connection:
         """Return the connection that a session's transaction uses for an engine.
 
         Covered sessions all get the guard's connection, on which they nest:
@@ -118,8 +114,6 @@ class Binding:
           ("create_savepoint"), which its commit releases and its rollback returns to. The guard's does not move.
         """
         session, connection = transaction.session, self.guard.connection
-        if not self.is_active:
-            return default_connect(bind, options)
         is_covered = self.covers(session)
         uses_our_connection = bind is connection or (is_covered and bind is self._engine)
         if not uses_our_connection:
@@ -178,8 +172,8 @@ class Binding:
 
 
 def current_binding() -> Binding | None:
-    binding = _CURRENT_BINDING.get()
-    return binding if binding is not None and binding.is_active else None
+    binding = active_binding()
+    return binding if isinstance(binding, Binding) else None
 
 
 def _thread_and_task() -> tuple[int, object]:
@@ -189,17 +183,10 @@ def _thread_and_task() -> tuple[int, object]:
         return threading.get_ident(), None
 
 
-@event.listens_for(Session, "after_transaction_create")
-def _on_begin(_session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is None and (binding := current_binding()):
-        default_connect = transaction._connection_for_bind  # noqa: SLF001 - no event lets us choose the connection
-        vars(transaction)["_connection_for_bind"] = partial(binding.connect, transaction, default_connect)
-
-
 @event.listens_for(Session, "after_transaction_end")
 def _on_end(_session: Session, transaction: SessionTransaction) -> None:
     if binding := current_binding():
-        vars(transaction).pop("_connection_for_bind", None)  # it is a reference cycle
+        vars(transaction).pop("_connection_for_bind", None)  # `take_over` has made a reference cycle
         binding.on_transaction_end(transaction)
 
 

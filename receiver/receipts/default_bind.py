@@ -1,61 +1,23 @@
-"""Finds the engine of a SQLAlchemy session to which `once` and `first_time` write their own rows.
-
-A session can have several engines (binds), such as one for each model, or a primary and a replica.
-"""
+"""Warns if a session writes through another engine than its default one, which gets the key of `first_time`."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain, islice
 from logging import getLogger
 from threading import Event
 from typing import Any, Final
 
-from sqlalchemy import Connection, Engine, TableClause, inspect
-from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
+from sqlalchemy import Engine, TableClause, inspect
+from sqlalchemy.exc import InvalidRequestError
 
-_SAMPLE_WRITE: Final = TableClause("receiver_receipts").update()
-"""It is never executed. The `RoutingSession` of SQLAlchemy's documentation would send an INSERT to a replica."""
+from receiver.core.handler.binds import bind_for_write, declared_binds
+
 _WARNED: Final = Event()
 
 _standard_log: Final = getLogger("receiver.once")
-
-
-class AmbiguousBind(TypeError):
-    """A session has no default engine, and has either several other engines or none."""
-
-
-def bind_of(session: Any) -> Engine | Connection:
-    """Return the session's default engine, or else its only one. Raises AmbiguousBind."""
-    try:
-        bind = bind_for_write(session, _SAMPLE_WRITE)
-    except UnboundExecutionError:
-        binds = _declared_binds(session)
-        if len(set(binds.values())) != 1:
-            raise AmbiguousBind(
-                "cannot tell the session's engine; give it the one for the receiver's database as `bind`"
-            ) from None
-        (bind,) = set(binds.values())
-    return bind
-
-
-def bind_for_write(session: Any, statement: object, mapper: object = None) -> Engine | Connection:
-    """Return the engine that the session would choose during a flush. Many only recognise a write by `_flushing`."""
-    was_flushing, session._flushing = session._flushing, True  # noqa: SLF001 - SQLAlchemy's recipe reads it
-    try:
-        bind: Engine | Connection = session.get_bind(mapper=mapper, clause=statement)
-    finally:
-        session._flushing = was_flushing  # noqa: SLF001
-    return bind
-
-
-def _declared_binds(session: Any) -> Mapping[object, Engine | Connection]:
-    """Return the session's `binds`, for which SQLAlchemy 2.0 has no public attribute."""
-    binds: Mapping[object, Engine | Connection]
-    binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001
-    return binds
 
 
 def warn_of_other_binds(session: Any, engine: Engine) -> None:
@@ -83,7 +45,7 @@ def _warn(mapper: Any, table: TableClause) -> None:
 
 
 def _bound_elsewhere(session: Any, engine: Engine) -> Iterator[tuple[Any, Any]]:
-    for target, bind in _declared_binds(session).items():
+    for target, bind in declared_binds(session).items():
         if bind is engine:
             continue
         if isinstance(target, TableClause):

@@ -22,13 +22,14 @@ from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 from sqlalchemy.util import await_only
 
 from orbit.sdk.runner.current import reraising_interruption
+from receiver.core.handler.binding import SessionBinding, active_binding
+from receiver.core.handler.binds import AmbiguousBind, bind_of
 from receiver.outbox import outages
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.records.sqlalchemy_insert import to_named_style
 from receiver.outbox.tenants import qualify_tables
 from receiver.receipts import deferred_tasks, guarded, pending_work
-from receiver.receipts.binding import Binding, current_binding
-from receiver.receipts.default_bind import AmbiguousBind, bind_of
+from receiver.receipts.binding import Binding
 from receiver.receipts.runs import current_run, logged_error
 from receiver.receipts.statements import NO_SUCH_TABLE, TABLE_DENIED, error_number
 
@@ -225,8 +226,9 @@ class SessionTransaction:
         """Whether the session has an Engine for MySQL. A test may have SQLite, or a connection that it rolls back."""
         return isinstance(self._bind, Engine) and self._bind.dialect.name == "mysql"
 
-    def _outer_binding(self) -> Binding | None:
-        binding = current_binding()
+    def _outer_binding(self) -> SessionBinding | None:
+        """Return the binding of an outer `once`, or of a handler's `transaction.join`, if our session can use it."""
+        binding = active_binding()
         return binding if binding is not None and binding.can_cover(self._session, self._bind) else None
 
     @contextmanager

@@ -6,7 +6,7 @@ duplicates nor guards against writes through other connections.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
@@ -16,6 +16,9 @@ from sqlalchemy.orm import Session
 
 from orbit.runtime.settings import SettingsError
 from receiver.celery.sending.own_connection import get_pool
+from receiver.core.handler.autoflush import autoflush
+from receiver.core.handler.binding import Connect, SessionBinding
+from receiver.core.handler.binds import bind_of
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.core.handler.values import expand_lists, has_list
@@ -24,6 +27,7 @@ from receiver.django.installed import database_alias, is_django_app_configured
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine, Executable
+    from sqlalchemy.orm import SessionTransaction
 
     from receiver.core.handler.transaction import SyncTransaction
 
@@ -38,20 +42,64 @@ class EagerTransaction:
         self.connection = connection
         # With "rollback_only", the session's `commit()` only flushes, so that `open_transaction` alone commits.
         self.session = _SavepointSession(connection, join_transaction_mode="rollback_only", expire_on_commit=False)
+        self._sessions: list[Session] = [self.session]
 
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
+        self._flush()
         return execute_statement(self.connection, statement, parameters)
 
     def execute_later(
         self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS, *, must_match: bool = False
     ) -> None:
+        self._flush()
         queue_statement(self.connection, statement, parameters, None, must_match=must_match)
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
+        self._flush()
         return fetch_rows(self.connection, statement, parameters)
 
     def lock(self, name: str) -> None:
-        self.execute(locks.lock_name(name))
+        execute_statement(self.connection, locks.lock_name(name), _NO_PARAMETERS)
+
+    @contextmanager
+    def join(self, factory: Callable[[], Session]) -> Iterator[Session]:
+        """The session's commits are savepoints, and its `after_commit` listeners do not wait."""
+        session = factory()
+        binding = _EagerJoin(self.connection, bind_of(session), self._sessions)
+        with binding.applied(), ExitStack() as binding.closing:
+            binding.cover(session, factory)
+            yield session
+
+    def _flush(self) -> None:
+        autoflush(self._sessions)
+
+
+class _EagerJoin(SessionBinding):
+    """Gives a connection to all sessions that choose `engine`. They are in `sessions` until `closing` closes them."""
+
+    closing: ExitStack
+
+    def __init__(self, connection: Connection, engine: Engine | Connection, sessions: list[Session]) -> None:
+        self._connection, self._engine, self._sessions = connection, engine, sessions
+
+    def can_cover(self, session: Session, engine: object) -> bool:
+        return engine is self._engine
+
+    def cover(self, session: Session, source: object) -> None:
+        if session not in self._sessions:
+            self._sessions.append(session)
+            self.closing.callback(self._sessions.remove, session)
+            self.closing.callback(setattr, session, "join_transaction_mode", session.join_transaction_mode)
+            self.closing.callback(session.close)
+            session.join_transaction_mode = "create_savepoint"
+
+    def connect(
+        self, transaction: SessionTransaction, default_connect: Connect, bind: Engine | Connection, options: Any
+    ) -> Connection:
+        if bind is not self._engine:
+            return default_connect(bind, options)
+        self.cover(transaction.session, None)
+        return default_connect(self._connection, options)
 
 
 class _SavepointSession(Session):
@@ -74,9 +122,14 @@ def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
     inside a result function.
     """
     call = CURRENT_CALL.get()
-    if outer := _OPEN_TRANSACTION.get() or (call.sync_transaction if call else None):
-        with outer.session.begin_nested():  # another connection would wait for the caller's locks
+    # Another connection would wait for the caller's locks.
+    if (outer := _OPEN_TRANSACTION.get()) is not None:
+        with outer.session.begin_nested():
             yield outer
+        return
+    if call is not None:
+        with call.session.sync_session.begin_nested():
+            yield call.sync_transaction
         return
     with ExitStack() as stack:
         if (engine := _engine_of_django(stack) if is_django_app_configured() else _own_engine()) is None:

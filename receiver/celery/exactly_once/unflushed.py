@@ -26,7 +26,8 @@ from receiver.core.handler.mistakes import Mistake, MistakeKind
 
 _ADVICE: Final = (
     "has left changes in a session of its own, which no hook can commit, because with exactly_once hooks run in a"
-    " later task: replace the option with @once(session=...), write through tx.session, or roll the changes back"
+    " later task: replace the option with @once(session=...), commit the session inside `with tx.join(Session)`, or"
+    " roll the changes back"
 )
 
 _standard_log: Final = getLogger("receiver.celery")

@@ -17,10 +17,10 @@ from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.celery.database import database_variables
 from receiver.core.config.names import DSN_VARIABLE
+from receiver.core.handler.binds import bind_for_write
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.outbox import tenants
 from receiver.outbox.statement import build_companion_statement, build_insert, excuse_newest_statement
-from receiver.receipts.default_bind import bind_for_write
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -19,6 +19,14 @@ lock_advice        explains the error of `with transaction.lock(...)`
 watch              detects writes through other connections
 after_import       lets `watch` hook into Django as soon as that is imported
 unwritten          detects changes that are left in the application's own sessions
+factories          detects that those sessions have rules which `transaction.session` lacks
+joining            `transaction.join`, in which those sessions use the event's transaction
+binding            gives a session a connection of ours instead of its engine's, also for `once`
+binds              which engine a session writes through, and where an engine leads
+joined_call        what joining needs of a call
+joined_dbapi       the DB-API connection of a joined session, whose transactions are savepoints
+after_commit       makes a joined session's listeners wait for the real COMMIT
+autoflush          flushes the sessions before a statement of `execute`, `execute_later` or `fetch`
 background_work    tracks the work that a handler passes to threads and pools
 transaction        what the function gets: SQLAlchemy's connection and session, and shortcuts for SQL
 scope              the state of one call, from its beginning to the transaction's outcome

@@ -89,7 +89,10 @@ _NEEDS_APP: Final = (
     'uses the models of Django, so add "receiver.django" to INSTALLED_APPS, and set DJANGO_SETTINGS_MODULE; without'
     " that app, the ORM's writes can be applied twice"
 )
-_NO_EXEC: Final = "this session is SQLAlchemy's, not SQLModel's: write session.scalars(select(...)) instead of exec"
+_NO_EXEC: Final = (
+    "this session is SQLAlchemy's, not SQLModel's: write session.scalars(select(...)) instead of exec, or get your own"
+    " session from `with transaction.join(lambda: Session(engine))`"
+)
 
 _log: Final = get_logger("receiver.handler.call")  # users' filters know this name
 
@@ -180,9 +183,6 @@ class Handler:
             call = await begin_call(pipeline, turn, owner, self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
             call.context.run(ENCRYPTION_SCOPE.set, encryption)
-            # A write to our database through another connection would not commit with the event. In a strict call, it
-            # is refused. A single function may intend it, as for a log of attempts, so there it is only reported.
-            call.strict = isinstance(self._target, Router)
             call.moved = moved
             call.dbapi.on_late = partial(report_late_write, call, function)
             call.dbapi.find_line = partial(find_user_line, call)

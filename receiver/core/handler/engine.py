@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NoReturn
+import copy
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+from weakref import WeakKeyDictionary
 
 from sqlalchemy import URL, Connection, Engine, event
 from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
@@ -13,11 +16,28 @@ from sqlalchemy.pool import NullPool
 from receiver.core.handler.dbapi import GuardedConnection
 from receiver.core.handler.errors import on_error
 from receiver.core.handler.guard import WHY_NO_COMMIT, NotAllowed
+from receiver.core.handler.mistakes import JOIN
 from receiver.core.handler.queued import OPTION, Queued
 from receiver.core.handler.transaction import OnlyAsync
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import SessionTransaction
+
+    from receiver.core.handler.joined_dbapi import JoinedConnection
+
+QUEUED_FLUSH: Final[ContextVar[tuple[GuardedConnection, Queued] | None]] = ContextVar("receiver_flush", default=None)
+"""Set while a session is flushed by code that cannot wait. The statements of that flush are then queued."""
+
+_FLUSH_FIRST: Final = (
+    "execute_later() cannot wait for the session's flush, which needs an answer, such as a new row's id:"
+    " call `await session.flush()` first, or use execute()"
+)
+_JOIN: Final = f"For code that commits or rolls back by itself, use {JOIN}"
+
+_NOT_COPIED: Final = frozenset({"isolation_level", "compiled_cache"})
+
+_stand_ins: Final[WeakKeyDictionary[Engine, tuple[AsyncEngine, Engine]]] = WeakKeyDictionary()
+"""For an engine of the application, the handlers' engine and its copy with the options of the application's."""
 
 
 def create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
@@ -40,6 +60,27 @@ def create_connection(engine: AsyncEngine, dbapi: GuardedConnection) -> Connecti
     return connection
 
 
+def create_joined_connection(engine: AsyncEngine, replaced: Engine, dbapi: JoinedConnection) -> Connection:
+    """Create the connection that a joined session gets instead of one from the engine `replaced`."""
+    made_from, stand_in = _stand_ins.get(replaced, (None, None))
+    if stand_in is None or made_from is not engine:
+        stand_in = _with_options_of(replaced, engine.sync_engine)
+        _stand_ins[replaced] = engine, stand_in
+    connection = _JoinedConnection(stand_in, dbapi)
+    connection.joined = dbapi
+    return connection
+
+
+def _with_options_of(replaced: Engine, ours: Engine) -> Engine:
+    """Copy our engine, with those options of another that decide which rows and values a statement has."""
+    dialect: Any = copy.copy(ours.dialect)
+    vars(dialect).pop("_type_memos", None)  # it has the converters that were made with our JSON functions
+    for name in ("_json_serializer", "_json_deserializer"):
+        setattr(dialect, name, getattr(replaced.dialect, name))
+    options = {name: value for name, value in replaced.get_execution_options().items() if name not in _NOT_COPIED}
+    return Engine(ours.pool, dialect, ours.url, execution_options=options, hide_parameters=replaced.hide_parameters)
+
+
 def create_session(connection: AsyncConnection, dbapi: GuardedConnection) -> AsyncSession:
     session = AsyncSession(
         connection,
@@ -54,17 +95,39 @@ def create_session(connection: AsyncConnection, dbapi: GuardedConnection) -> Asy
     return session
 
 
+def is_handler_connection(connection: Connection) -> bool:
+    return isinstance(connection, _Connection)
+
+
 def is_handler_session(session: Session) -> bool:
     return isinstance(session, _Session)
 
 
 class _Context(MySQLDialect_aiomysql.execution_ctx_cls):  # type: ignore[misc, valid-type]
     queued: Queued | None = None
+    is_queued_flush = False
 
     def pre_exec(self) -> None:
         super().pre_exec()
         # Until now, SQLAlchemy may have run queries for defaults in this context, and those needed their answers.
         self.queued = self.execution_options.get(OPTION)
+        if self.queued is None and (flush := QUEUED_FLUSH.get()) is not None:
+            dbapi, queued = flush
+            if not self.is_crud or self._needs_new_id:
+                dbapi.refuse(_FLUSH_FIRST)
+            # The session checks that an UPDATE has found its row. That can only be done when the answer has come.
+            self.queued, self.is_queued_flush = copy.copy(queued), True
+            self.queued.must_match = self.isupdate
+
+    def post_exec(self) -> None:
+        super().post_exec()
+        if self.is_queued_flush:
+            self.cursor.rowcount = len(self.compiled_parameters)
+
+    @property
+    def _needs_new_id(self) -> bool:
+        column = self.compiled.statement.table.autoincrement_column if self.isinsert else None
+        return column is not None and any(row.get(column.key) is None for row in self.compiled_parameters)
 
 
 class _Dialect(MySQLDialect_aiomysql):
@@ -86,9 +149,23 @@ class _Dialect(MySQLDialect_aiomysql):
         else:
             cursor.executemany_later(statement, parameters, context.queued)
 
+    def do_savepoint(self, connection: Any, name: str) -> None:
+        if isinstance(connection, _JoinedConnection):
+            connection.joined.set_savepoint(name)
+        else:
+            super().do_savepoint(connection, name)  # type: ignore[no-untyped-call]
+
+    def do_release_savepoint(self, connection: Any, name: str) -> None:
+        if isinstance(connection, _JoinedConnection):
+            connection.joined.release_savepoint(name)
+        else:
+            super().do_release_savepoint(connection, name)  # type: ignore[no-untyped-call]
+
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
+        if isinstance(connection, _JoinedConnection):
+            connection.joined.roll_back_to_savepoint(name)
         # Once MySQL's transaction is over, so is any savepoint that the handler has left open, and nothing is sent.
-        if not connection.dbapi.is_reporting_outcome:
+        elif not connection.dbapi.is_reporting_outcome:
             super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
 
@@ -116,10 +193,10 @@ class _RefusesToEnd:
     sync_session = _only_async("sync_session")
 
     def commit(self) -> NoReturn:
-        self.dbapi.refuse(f"commit() is refused, because {WHY_NO_COMMIT}")
+        self.dbapi.refuse(f"commit() is refused, because {WHY_NO_COMMIT}. {_JOIN}")
 
     def rollback(self) -> NoReturn:
-        self.dbapi.refuse(f"rollback() is refused, because {WHY_NO_COMMIT}")
+        self.dbapi.refuse(f"rollback() is refused, because {WHY_NO_COMMIT}. {_JOIN}")
 
     def close(self) -> NoReturn:
         self.dbapi.close()  # always refuses
@@ -127,6 +204,10 @@ class _RefusesToEnd:
 
 class _Connection(_RefusesToEnd, Connection):
     pass
+
+
+class _JoinedConnection(Connection):
+    joined: JoinedConnection
 
 
 class _Session(_RefusesToEnd, Session):

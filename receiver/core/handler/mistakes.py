@@ -1,6 +1,6 @@
 """Mistakes of the user's handler that are only reported, while its event is still stored.
 
-Most are writes that do not commit together with the event, and so can be doubled or lost.
+Most are writes that do not commit together with the event, and are noticed too late to fail it.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
 ACCEPT_VARIABLE: Final = "RECEIVER_ACCEPT_OUTSIDE_WRITES"
+JOIN: Final = "`with transaction.join(Session)`"
+"""The way out that messages name, for code that needs a session of the application's own."""
 
 _log: Final = get_logger("receiver.handler.mistakes")  # users' filters know this name
 
@@ -23,7 +25,7 @@ class MistakeKind(StrEnum):
     """The kinds of mistake. The values are stored in `receiver_state`, so they must not change."""
 
     OUTSIDE_WRITE = "outside_write"
-    UNWRITTEN_CHANGE = "unwritten_change"
+    UNWRITTEN_CHANGE = "unwritten_change"  # only stored by releases before 0.14.0; it now fails the event
     LATE_WRITE = "late_write"
     LATE_TASK = "late_task"
     SAME_HANDLER = "same_handler"
@@ -38,17 +40,15 @@ _TEXTS: Final = {
         "Your handler writes through another connection",
         (
             "These rows do not commit with the result, so they can be doubled or lost. Write them through"
-            " `transaction`; the manual's page on handlers has a recipe for Flask-SQLAlchemy. With Django, install the"
-            ' app "receiver.django", and start threads only with sync_to_async. If it is intended, set'
-            f" {ACCEPT_VARIABLE}=1."
+            f" `transaction`, or through your own session inside {JOIN}, and join every thread before you return. If"
+            f" it is intended, set {ACCEPT_VARIABLE}=1."
         ),
     ),
     MistakeKind.UNWRITTEN_CHANGE: (
         "Your handler leaves unwritten changes in a session of your own",
         (
-            "The result is stored without them. Make them in `transaction.session`, or bind your session to"
-            " `transaction.connection` and commit it, as the manual's page on handlers shows for Flask-SQLAlchemy. If"
-            " you mean to discard them, call the session's rollback()."
+            f"The result is stored without them. Use that session inside {JOIN}, and commit it. If you mean to discard"
+            " them, call the session's rollback()."
         ),
     ),
     MistakeKind.LATE_WRITE: (

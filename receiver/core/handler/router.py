@@ -48,8 +48,7 @@ class Router:
         @results.on("shop.charge", state="SUCCEEDED")
         def paid(transaction, event): ...
 
-    A result of an unknown type fails, so that it waits in Orbit until the function is there. A write to the receiver's
-    database through another connection fails too.
+    A result of an unknown type fails, so that it waits in Orbit until the function is there.
     """
 
     def __init__(self) -> None:
@@ -96,7 +95,6 @@ class Router:
         from receiver.core.handler.transaction import call_of
 
         call = call_of(transaction)
-        call.strict = True
         self.discover()
         if (function := route(self, event)) is not None:
             with call.turn.exempt_if(is_exempt=function.is_task):

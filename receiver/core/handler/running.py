@@ -21,6 +21,8 @@ from contextvars import Context, copy_context
 from types import AsyncGeneratorType, GeneratorType
 from typing import TYPE_CHECKING, Any
 
+from sqlalchemy import Executable, inspect
+from sqlalchemy.orm import InstanceState
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
@@ -78,8 +80,18 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
     # The code of a generator or a lazy iterator has not run, so its rows are not written.
     if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
         call.dbapi.refuse("the handler returned an iterator, which nobody runs")
+    if result is not None and any(map(_is_unwritten, result if isinstance(result, list | tuple) else [result])):
+        call.dbapi.refuse(
+            "the handler returned a statement or a new model, which nobody writes: pass it to transaction.execute() or"
+            " session.add(), and return nothing"
+        )
     if call.must_flush:
         await greenlet_spawn(call.flush)
+
+
+def _is_unwritten(value: object) -> bool:
+    state = inspect(value, raiseerr=False) if hasattr(type(value), "__mapper__") else None
+    return isinstance(value, Executable) or (isinstance(state, InstanceState) and state.transient)
 
 
 def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> object:

@@ -28,9 +28,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
+from receiver.core.handler.autoflush import Autoflush
 from receiver.core.handler.dbapi import GuardedConnection
 from receiver.core.handler.engine import create_connection, create_engine, create_session
 from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.joining import Join, JoinBlock
 from receiver.core.handler.origin import Origin
 from receiver.core.handler.queued import Owner, Queued
 from receiver.core.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
@@ -81,8 +83,8 @@ class CallScope:
     The connection and the session are only created when they are first used. So `"session" in vars(self)` tells whether
     the handler has used its session.
 
-    - `strict` is set for calls through a `Router` or an `App`, and refuses a write to our database through another
-      connection; see `watch`.
+    - `joins` are the open blocks of `transaction.join`. `excuse_sessions` lets sessions drop their changes.
+    - `has_given_session` says that the user's code has asked for `transaction.session`.
     - `end_callbacks` run when the handler has ended, and can fail the event.
     - `outcome_callbacks` run in a copy of `context` when the transaction has ended. Each is paired with a flag: true
       for the call's thread, false for the event loop.
@@ -92,14 +94,16 @@ class CallScope:
     """
 
     def __init__(self, engine: AsyncEngine, pipeline: Pipeline, turn: Turn, owner: Owner, mistakes: Mistakes) -> None:
-        self._engine = engine
+        self.engine = engine
         self._owner = owner
         self.event = owner.events[0]
         self.turn = turn
         self.dbapi = GuardedConnection(pipeline, turn)
         self.mistakes = mistakes
         self.task: asyncio.Task[Any] | None = None
-        self.strict = self.returned = self.succeeded = False
+        self.has_given_session = self.returned = self.succeeded = False
+        self.joins: list[Join] = []
+        self.excuse_sessions: Callable[..., None] = lambda *_: None
         self.end_callbacks: list[Callable[[], object]] = []
         self.outcome_callbacks: list[tuple[Callable[[TransactionOutcome], object], bool]] = []
         self.context = copy_context()
@@ -116,18 +120,35 @@ class CallScope:
 
     @cached_property
     def _connection(self) -> Connection:
-        connection = create_connection(self._engine, self.dbapi)
+        connection = create_connection(self.engine, self.dbapi)
         first: Connection = vars(self).setdefault("_connection", connection)  # two threads can get here at once
         return first
 
     @cached_property
     def connection(self) -> AsyncConnection:
-        return AsyncConnection(self._engine, self._connection)
+        return AsyncConnection(self.engine, self._connection)
 
     @cached_property
     def session(self) -> AsyncSession:
         self.turn.leave_batch()
         return create_session(self.connection, self.dbapi)
+
+    @cached_property
+    def _autoflush(self) -> Autoflush:
+        first: Autoflush = vars(self).setdefault("_autoflush", Autoflush(self.dbapi))
+        return first
+
+    @property
+    def _sessions(self) -> list[Session]:
+        """The sessions whose changes a statement of `execute` must come after."""
+        own = [self.session.sync_session] if "session" in vars(self) else []
+        return own + [session for join in self.joins for session in join.sessions]
+
+    def join(self, factory: Callable[[], T]) -> JoinBlock[T]:
+        return JoinBlock(self, factory)
+
+    def new_queued(self, *, must_match: bool = False) -> Queued:
+        return Queued(self._owner, must_match=must_match)
 
     def close(self) -> None:
         """Let the call's thread end, and mark its origin as ended. Both had to last for the `outcome_callbacks`."""
@@ -160,8 +181,10 @@ class CallScope:
 
     def execute_later(self, statement: str | Executable, parameters: Parameters, *, must_match: bool) -> None:
         self.dbapi.cancel_if_overdue()
-        queued = Queued(self._owner, must_match=must_match)
+        queued = self.new_queued(must_match=must_match)
         try:
+            if sessions := self._sessions:
+                self._autoflush.flush_without_waiting(sessions, queued)
             queue_statement(self._connection, statement, parameters, queued, must_match=must_match)
         except Exception as error:
             if isinstance(getattr(error, "orig", error), MissingGreenlet):
@@ -175,6 +198,8 @@ class CallScope:
         return self._run(fetch_rows, statement, parameters)
 
     def _run(self, run: Callable[..., T], statement: str | Executable, parameters: Parameters) -> T:
+        if sessions := self._sessions:
+            self._autoflush.flush(sessions)
         try:
             return run(self._connection, statement, parameters)
         except DBAPIError as error:

@@ -7,8 +7,9 @@ commits together with the event.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, cast
 
 from sqlalchemy import Connection
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
 OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[object]] | Callable[[SyncTransaction, Event], object]"
 """The type of a handler."""
 
+AnySession = TypeVar("AnySession", bound=Session)
+AnyAsyncSession = TypeVar("AnyAsyncSession", bound=AsyncSession)
+
 _NO_PARAMETERS: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -36,6 +40,7 @@ class _Call(Protocol):
     dbapi: GuardedConnection
     moved: dict[UserFunction, Exception | None]
     transaction: Transaction
+    has_given_session: bool
 
     @property
     def connection(self) -> AsyncConnection: ...
@@ -48,6 +53,8 @@ class _Call(Protocol):
     def execute_later(self, statement: str | Executable, parameters: Parameters, *, must_match: bool) -> None: ...
 
     def fetch(self, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]: ...
+
+    def join(self, factory: Callable[[], Any]) -> Any: ...
 
 
 class Transaction:
@@ -64,12 +71,23 @@ class Transaction:
     @property
     def session(self) -> AsyncSession:
         """An ORM session in this transaction. It is new for each call, and is flushed when the handler returns."""
+        self._call.has_given_session = True
         return self._call.session
+
+    def join(self, factory: Callable[[], AnyAsyncSession]) -> AbstractAsyncContextManager[AnyAsyncSession]:
+        """Let the application's own sessions use this transaction: `async with transaction.join(Session) as session`.
+
+        `factory` is a `sessionmaker`, a `scoped_session`, an async form of these, or a function that returns a session.
+        The block works like one of that session: commit in it what you want to keep. Such a commit is final for the
+        session, but only takes effect with the event, and `after_commit` listeners wait for that.
+        """
+        return cast("AbstractAsyncContextManager[AnyAsyncSession]", self._call.join(factory))
 
     async def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """Run SQL with parameters such as `:name`, or a SQLAlchemy statement. Return the number of matched or new rows.
 
-        If MySQL refuses the statement outside of a savepoint, the event is not stored, even if you catch the error.
+        The sessions are flushed first. If MySQL refuses the statement outside of a savepoint, the event is not stored,
+        even if you catch the error.
         """
         return await greenlet_spawn(self._call.execute, statement, parameters)
 
@@ -136,9 +154,14 @@ class SyncTransaction:
     @property
     def session(self) -> Session:
         """An ORM session in this transaction. It is new for each call, and is flushed when the handler returns."""
+        self._call.has_given_session = True
         return cast(
             "Session", self._async_transaction.session if self._async_transaction else self._call.session.sync_session
         )
+
+    def join(self, factory: Callable[[], AnySession]) -> AbstractContextManager[AnySession]:
+        """See `Transaction.join`. Here it is `with transaction.join(Session) as session`."""
+        return cast("AbstractContextManager[AnySession]", self._call.join(factory))
 
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """See `Transaction.execute`."""

@@ -1,10 +1,15 @@
-"""Detects changes that the user's handler leaves unwritten in a SQLAlchemy session of the application's own.
+"""Fails an event whose handler leaves changes unwritten in a SQLAlchemy session of the application's own.
 
 The receiver only flushes `transaction.session`. Any other session drops its changes when it is closed, as at the end of
 Flask's app context. It sends no statement for them, so `watch` sees nothing.
 
 A change does not count if the handler has rolled it back, expunged it, or passed its object to another session. Nor
 does it if an exception closes the session, because that is a usual way to roll back.
+
+Two kinds of session are also checked for what they have flushed:
+
+- A joined one must not be closed with rows if it has never committed any.
+- One that is bound to `transaction.connection` without a savepoint cannot undo its rows, although closing it should.
 """
 
 from __future__ import annotations
@@ -23,9 +28,11 @@ from sqlalchemy.util import greenlet_spawn
 
 from receiver.core.handler.background_work import active_call
 from receiver.core.handler.current import CURRENT_CALL
-from receiver.core.handler.engine import is_handler_session
+from receiver.core.handler.engine import is_handler_connection, is_handler_session
+from receiver.core.handler.factories import find_missing_rule
+from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
-from receiver.core.handler.mistakes import Mistake, MistakeKind
+from receiver.core.handler.mistakes import JOIN
 from receiver.core.handler.watch import SERVER_AND_DATABASE, find_user_line
 
 if TYPE_CHECKING:
@@ -37,6 +44,19 @@ if TYPE_CHECKING:
     from receiver.core.handler.scope import CallScope
 
 _OWN_SESSIONS: Final[ContextVar[OwnSessions]] = ContextVar("receiver_own_sessions")
+
+_UNWRITTEN: Final = (
+    f"a session of your own has unwritten changes at {{line}}: use it inside {JOIN}, and call its commit(), or its"
+    " rollback() to discard them"
+)
+_UNCOMMITTED: Final = "a joined session is closed at {line}, but has never committed: call its commit() or rollback()"
+_CANNOT_UNDO: Final = (
+    f"a session on transaction.connection is closed at {{line}}, and cannot undo its uncommitted rows: use {JOIN}"
+)
+_MISSING_RULE: Final = (
+    "your application's sessions for this database have {rule}, which transaction.session lacks and which can change"
+    f" rows or queries: use {JOIN}"
+)
 
 
 class OwnSessions:
@@ -51,15 +71,20 @@ class OwnSessions:
         self._dropped: dict[InstanceState[Any], str] = {}
         """The objects whose changes were dropped, each with the user's line."""
         self._merged: set[InstanceState[Any]] = set()
+        self._without_savepoint: dict[Session, _Flushes] = {}
+        self._refusal: str | None = None
+        self._uses_handlers_session = False
 
     def __enter__(self) -> Self:
         self._token = _OWN_SESSIONS.set(self)
+        self._call.excuse_sessions = self.forget
         return self
 
     def __exit__(self, *_: object) -> None:
         self._open.clear()
         self._connections.clear()
         self._in_background.clear()
+        self._without_savepoint.clear()
         with suppress(ValueError):  # the garbage collector closes an abandoned call in another context
             _OWN_SESSIONS.reset(self._token)
 
@@ -70,8 +95,13 @@ class OwnSessions:
                 self._in_background.add(session)
 
     def on_connect(self, session: Session, connection: Connection) -> None:
+        # A handler may have taken its session only to listen for the COMMIT.
+        self._uses_handlers_session |= is_handler_session(session) and self._call.has_given_session
         if session in self._open:
             self._connections[session, connection.engine] = connection
+            has_no_savepoint = is_handler_connection(connection) and not connection.in_nested_transaction()
+            if has_no_savepoint and session not in self._without_savepoint:
+                self._without_savepoint[session] = _Flushes(session)
 
     def on_attach(self, session: Session, state: InstanceState[Any]) -> None:
         self._dropped.pop(state, None)
@@ -87,27 +117,37 @@ class OwnSessions:
         is_normal_end = session in self._open and sys.exception() in (None, self._open[session])
         if is_normal_end and (changes := self._changes_to_our_database(session)):
             self._dropped.update(dict.fromkeys(changes, find_user_line(self._call)))
+        flushes = self._without_savepoint.get(session)
+        if is_normal_end and any(join.would_lose_all_rows(session) for join in self._call.joins):
+            self._refuse(_UNCOMMITTED)
+        elif flushes and flushes.are_uncommitted and (flushes.follow_a_commit or not is_normal_end):
+            self._refuse(_CANNOT_UNDO)
         self.forget(session)
 
-    def forget(self, session: Session) -> None:
-        self._open.pop(session, None)
+    def forget(self, *sessions: Session) -> None:
+        for session in sessions:
+            self._open.pop(session, None)
 
     async def check(self, function: UserFunction) -> None:
-        """Report what the function has left unwritten. Safe to cancel.
-
-        Not even a `strict` call fails for it, because closing a session is also a way to discard changes on purpose.
-        """
+        """Fail the event if a session has left wrong rows. Call this when the function has returned. Safe to cancel."""
         call = self._call
-        if not (self._open or self._dropped) or call.dbapi.failure is not None:
+        if call.dbapi.failure is not None:
             return
+        ours = call.dbapi.application
+        if self._uses_handlers_session and (rule := await find_missing_rule(call.session.sync_session, ours)):
+            self._refusal = _MISSING_RULE.format(rule=rule)
         for session in list(self._open):
             # A thread that the handler has started may still be working with its session.
             if session not in self._in_background and (changes := self._changes(session)):
                 examine = partial(self._examine_open_session, session, function.line or find_user_line(call))
                 await (greenlet_spawn(examine) if _needs_event_loop(session, changes) else call.thread.run(examine))
-        lines = {line for state, line in self._dropped.copy().items() if state not in self._merged}
-        for line in lines:
-            call.report(Mistake(MistakeKind.UNWRITTEN_CHANGE, line))
+        lines = [line for state, line in self._dropped.copy().items() if state not in self._merged]
+        if reason := self._refusal or (lines and _UNWRITTEN.format(line=lines[0])):
+            call.dbapi.fail(NotAllowed(reason))
+
+    def _refuse(self, template: str) -> None:
+        """Leave it to `check`, because the handler's own exception says more."""
+        self._refusal = self._refusal or template.format(line=find_user_line(self._call))
 
     def _examine_open_session(self, session: Session, line: str) -> None:
         changes = self._changes_to_our_database(session)
@@ -146,11 +186,27 @@ class OwnSessions:
         return bind.connect() if connection is None or connection.closed else nullcontext(connection)
 
 
+class _Flushes:
+    """Follows the flushes and commits of one session."""
+
+    def __init__(self, session: Session) -> None:
+        self.are_uncommitted = self.follow_a_commit = False
+        event.listen(session, "after_flush", self._on_flush)
+        event.listen(session, "after_commit", self._on_commit)
+
+    def _on_flush(self, *_: object) -> None:
+        self.are_uncommitted = True
+
+    def _on_commit(self, session: Session) -> None:
+        if not session.in_nested_transaction():
+            self.are_uncommitted, self.follow_a_commit = False, True
+
+
 def _is_exempt(call: CallScope) -> bool:
-    if call.mistakes.accept_outside_writes:
-        return True
+    if call.joins:
+        return False
     # The body of a Celery task may drop changes as under `celery worker`; see `receiver.celery.exactly_once.unflushed`.
-    return call.strict and handed_back_versions(call.event) in CELERY_BODIES
+    return call.mistakes.accept_outside_writes or handed_back_versions(call.event) in CELERY_BODIES
 
 
 def _mysql_bind(session: Session, mapper: Mapper[Any]) -> Engine | Connection | None:

@@ -22,7 +22,7 @@ from receiver.core.handler.background_work import BACKGROUND_WORK, active_call, 
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.cursor import Cursor
 from receiver.core.handler.guard import NotAllowed, is_write
-from receiver.core.handler.mistakes import Mistake, MistakeKind
+from receiver.core.handler.mistakes import ACCEPT_VARIABLE, JOIN, Mistake, MistakeKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -34,9 +34,8 @@ SERVER_AND_DATABASE: Final = f"SELECT {SERVER_ID}, DATABASE()"
 
 _DJANGO_CURSORS: Final = "django.db.backends.utils"
 _OUTSIDE_WRITE_MESSAGE: Final = (
-    "a write through another connection would not commit with the event: use the handler's transaction."
-    " A task with exactly_once must write and send in the thread that runs it. For a session of your own, replace"
-    " that option with @once(session=...)"
+    "a write through another connection would not commit with the event: use the handler's transaction, or your own"
+    f" session inside {JOIN}, in the handler's own thread. If the write may be repeated, set {ACCEPT_VARIABLE}=1"
 )
 
 
@@ -101,19 +100,17 @@ def _before_outside_statement(cursor: Any, sql: object, *, is_mysql: bool) -> No
 
 
 def _check_outside_write(cursor: Any, sql: str) -> None:
-    """Report a mistake if a handler is about to write to the receiver's database through another connection.
+    """Raise NotAllowed and fail the event if a handler is about to write to our database through another connection.
 
-    The write and the event go ahead, and RECEIVER_ACCEPT_OUTSIDE_WRITES switches the report off. But in a `strict`
-    call, the write raises NotAllowed and fails the event, whatever that setting says, unless it is too late to keep the
-    event from being stored.
+    If it is too late to keep the event from being stored, the write goes ahead, and is reported.
+    RECEIVER_ACCEPT_OUTSIDE_WRITES switches both off.
     """
     call, work = CURRENT_CALL.get(), None
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call
     if call is None:
         return
-    is_accepted = call.mistakes.accept_outside_writes and not call.strict
-    if is_accepted or not is_write(sql):
+    if call.mistakes.accept_outside_writes or not is_write(sql):
         return
     # A write to another server or database is allowed. One server can have several addresses, so ask the
     # other connection for its server's id and its database.
@@ -128,12 +125,12 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     if not uses_our_database:
         return
     if work is None:
-        if call.strict and not call.succeeded:
+        if not call.succeeded:
             call.dbapi.refuse(_OUTSIDE_WRITE_MESSAGE)
         call.report(Mistake(MistakeKind.OUTSIDE_WRITE, find_user_line(call)))
         return
     # This is another thread, so the call can end at any moment.
-    if call.strict and not call.dbapi.ended:
+    if not call.dbapi.ended:
         call.dbapi.fail(refusal := NotAllowed(_OUTSIDE_WRITE_MESSAGE))
         # If the call has ended just now, its event may be stored in spite of the failure. No retry would then repeat a
         # refused write, so it is let through and only reported.

@@ -64,7 +64,8 @@ def wrap_connection(candidate: Any) -> Connection:
     if _is_instance(candidate, "sqlalchemy.orm", "scoped_session"):
         candidate = candidate()
     if _is_instance(candidate, "sqlalchemy.orm", "Session"):
-        from receiver.receipts.default_bind import bind_of, warn_of_other_binds
+        from receiver.core.handler.binds import bind_of
+        from receiver.receipts.default_bind import warn_of_other_binds
 
         bind = bind_of(candidate)
         warn_of_other_binds(candidate, bind.engine)

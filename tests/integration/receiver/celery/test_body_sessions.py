@@ -4,6 +4,7 @@ from asyncio import to_thread
 
 import pytest
 from celery import Task, signals
+from sqlalchemy import text
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 
 from receiver.testing import HandlerWarning
@@ -88,3 +89,25 @@ async def test_an_eager_body_gets_a_transaction(make_site):
     assert type((await to_thread(task.delay, "bad")).result) is KeyError
     assert (await to_thread(task.map(["good"]).delay)).get() == [[(1,)]]
     assert await site.shop.notes() == [(None, "good")] * 2
+
+
+@pytest.mark.parametrize("eager", [False, True])
+async def test_a_body_lets_its_own_session_join(make_site, eager):
+    site = make_site(task_always_eager=eager)
+    factory = sessionmaker(engine_of(site.shop.run_dsn))
+
+    def write(tx=None):
+        with tx.join(factory) as session:
+            session.add(Note(said="committed"))
+            session.commit()
+            with session.begin_nested():
+                session.add(Note(said="undone"))
+                session.flush()
+                session.execute(text("SELECT 1"))
+            session.rollback()
+        tx.session.add(Note(said="flushed"))
+        tx.execute("UPDATE notes SET said = UPPER(said)")
+
+    task = site.task(write, exactly_once=True)
+    await (to_thread(lambda: task.delay().get()) if eager else site.value(task.s()))
+    assert await site.shop.notes() == [(None, "COMMITTED"), (None, "FLUSHED")]

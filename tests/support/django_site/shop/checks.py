@@ -20,7 +20,6 @@ from django.test import TestCase, TransactionTestCase
 from orbit.mysql.connection.blocking import connect_with_defaults
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
-from receiver import Router
 from receiver.core.handler.call import Handler
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.inbox.outcome import HandlerFailed
@@ -370,11 +369,8 @@ class Handlers(TransactionTestCase):
         def handler(_, event):
             Thing.objects.using("second").create(name=event.event_id)
 
-        with self.assertWarnsRegex(HandlerWarning, f"checks.py:{handler.__code__.co_firstlineno + 1}"):
-            apply_sync(handler, make_event())
-        (router := Router()).on("*")(handler)
-        self.assertRaises(NotAllowed, apply_sync, router, make_event())
-        assert len(names()) == 1
+        self.assertRaises(NotAllowed, apply_sync, handler, make_event())
+        assert names() == set()
 
     def test_other_threads_keep_their_own_connection_and_their_writes_are_noticed(self):
         seen = []
@@ -396,11 +392,8 @@ class Handlers(TransactionTestCase):
                 pool.submit(Thing.objects.create, name=event.event_id)
                 pool.submit(db.connections.close_all)
 
-        with self.assertWarnsRegex(HandlerWarning, f"checks.py:{pooled.__code__.co_firstlineno + 2}"):
-            apply_sync(pooled, make_event())
-        (router := Router()).on("*")(pooled)
-        self.assertRaises(NotAllowed, apply_sync, router, make_event())
-        assert len(names()) == 2
+        self.assertRaises(NotAllowed, apply_sync, pooled, make_event())
+        assert len(names()) == 1
 
 
 class InsideATransaction(TestCase):

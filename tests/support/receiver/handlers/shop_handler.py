@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from typing import TYPE_CHECKING
 
 from receiver.core.settings import load_dsn
@@ -32,10 +33,17 @@ def generator(transaction: Transaction, event: Event):
 NUMBER = 1
 
 
-def on_own_connection(_transaction, event):
-    """The mistake of using the application's engine."""
-    with engine_of(load_dsn(os.environ)).begin() as connection:
-        connection.exec_driver_sql("INSERT INTO orders (task_id, state) VALUES (%s, %s)", (event.task_id, event.state))
+def on_own_connection(transaction, event):
+    """The mistake of using the application's engine, in a thread that outlives the call."""
+
+    def write():
+        stored = "SELECT 1 FROM receiver_inbox WHERE event_id = %s FOR SHARE"  # it waits for the COMMIT
+        with engine_of(load_dsn(os.environ)).begin() as connection:
+            connection.connection.cursor().execute(stored, (event.event_id,))
+            connection.exec_driver_sql("INSERT INTO orders (task_id, state) VALUES (%s, %s)", (event.task_id, "LATE"))
+
+    transaction.fetch("SELECT 1 FROM orders")  # the call has its turn before the thread connects
+    threading.Thread(target=write).start()
 
 
 ACCOUNTS = (

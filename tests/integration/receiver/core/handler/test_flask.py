@@ -1,4 +1,4 @@
-"""Flask-SQLAlchemy in a handler, with and without the manual's recipe."""
+"""Flask-SQLAlchemy in a handler, with and without `transaction.join`."""
 
 import asyncio
 import threading
@@ -6,11 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
-from flask import Flask
+from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 
-from receiver import Router
-from receiver.core.handler.mistakes import MistakeKind, Mistakes
 from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.contract.pages import Page
 from tests.support.processes.waiting import DEADLINE_S
@@ -48,13 +46,10 @@ async def shop(receiver, lane, tmp_path):
     return SimpleNamespace(app=app, db=db, Account=Account, Note=Note, Visit=Visit)
 
 
-def with_recipe(shop, book, *, lock=True):
-    """The recipe's handler in a router, where any write outside the transaction fails the result."""
+def with_recipe(shop, book):
     recipe = {"app": shop.app, "db": shop.db, "book": book}
-    (code,) = Page("reference/handlers.md").blocks("Flask-SQLAlchemy")
-    exec(code if lock else code.replace('transaction.lock("app")', ""), recipe)
-    (router := Router()).on("*")(recipe["on_result"])
-    return router
+    exec(Page("reference/handlers.md").blocks("Your own sessions")[1], recipe)
+    return recipe["on_result"]
 
 
 def credit(shop):
@@ -65,15 +60,13 @@ async def credits_of(receiver):
     return (await receiver.sql("SELECT credits FROM account"))[0]["credits"]
 
 
-async def test_a_change_that_the_app_context_drops_is_reported(receiver, lane, shop):
+async def test_a_change_that_the_app_context_drops_fails_the_result(receiver, lane, shop):
     def handler(*_):
         with shop.app.app_context():
             credit(shop)
 
-    await apply(lane, handler, mistakes=(mistakes := Mistakes()))
-    assert list(mistakes.take()) == [
-        (MistakeKind.UNWRITTEN_CHANGE, f"{__file__}:{handler.__code__.co_firstlineno + 1}")
-    ]
+    with pytest.raises(HandlerFailed, match=f"{__file__}:{handler.__code__.co_firstlineno + 1}"):
+        await apply(lane, handler)
     assert await credits_of(receiver) == 0
 
 
@@ -125,14 +118,27 @@ async def test_another_bind_keeps_its_engine(lane, shop):
         assert shop.Visit.query.count() == 1
 
 
-async def test_an_inner_app_context_is_outside(lane, shop):
+async def test_an_inner_app_context_joins_too(receiver, lane, shop):
     def book(_):
         with shop.app.app_context():
             credit(shop)
             shop.db.session.commit()
 
-    with pytest.raises(HandlerFailed, match="NotAllowed"):
-        await apply(lane, with_recipe(shop, book))
+    await apply(lane, with_recipe(shop, book))
+    assert await credits_of(receiver) == 1
+
+
+async def test_a_listener_finds_its_app_after_the_commit(lane, shop):
+    seen = []
+    sa.event.listen(shop.db.session, "after_commit", lambda _: seen.append((current_app.name, lane.tally.committed)))
+    await apply(lane, with_recipe(shop, lambda _: credit(shop)))
+    assert (seen, shop.db.session.registry.registry) == ([(shop.app.name, 1)], {})
+
+
+async def test_the_handlers_session_is_refused_for_a_listener_on_flasks(lane, shop):
+    sa.event.listen(shop.db.session, "before_flush", lambda *_: None)
+    with pytest.raises(HandlerFailed, match="before_flush"):
+        await apply(lane, lambda transaction, _: transaction.session.add(shop.Note(name="a")))
 
 
 async def test_concurrent_calls_and_requests_stay_apart(receiver, lane, shop):
@@ -154,7 +160,12 @@ async def test_concurrent_calls_and_requests_stay_apart(receiver, lane, shop):
             session.add(shop.Note(name="dropped"))
         barrier.wait()
 
-    handler = with_recipe(shop, book, lock=False)
+    def handler(transaction, event):
+        transaction.lock(event.key)
+        with_recipe(shop, book)(transaction, event)
+
+    # The first call on a database creates the row of the receiver's turn, which keeps all others waiting.
+    await apply(lane, lambda transaction, _: transaction.lock("first"), 0)
     await asyncio.gather(
         apply(lane, handler, 1, key="stored"),
         apply(receiver.lane(receiver.dsns.admin), handler, 2, key="failed"),

@@ -22,7 +22,8 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from orbit.mysql.dsn import DSN
-from receiver import Receiver, Router, testing
+from orbit.mysql.errors import StatementFailed
+from receiver import Receiver, Router
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.mistakes import MistakeKind, Mistakes
 from receiver.core.inbox.outcome import HandlerFailed
@@ -304,7 +305,7 @@ async def own(receiver):
 
     def in_thread(_, event):
         def quietly():
-            with suppress(NotAllowed):
+            with suppress(NotAllowed, StatementFailed):  # the second ends a call that is repeated to run alone
                 insert(in_thread, event)
 
         (thread := threading.Thread(target=quietly)).start()
@@ -314,26 +315,23 @@ async def own(receiver):
     await async_engine.dispose()
 
 
-async def test_a_write_through_another_connection_is_named_with_its_line_and_goes_on(receiver, lane, own):
-    handlers, lines = own
-    for number, handler in enumerate(handlers):
-        await apply(lane, handler, number, mistakes=(mistakes := Mistakes()))
-        assert list(mistakes.take()) == [(MistakeKind.OUTSIDE_WRITE, lines[handler])]
-        await apply(lane, handler, 10 + number, mistakes=(mistakes := Mistakes(accept_outside_writes=True)))
-        assert mistakes.count == 0
-    with pytest.warns(testing.HandlerWarning, match=lines[handlers[0]]):
-        await testing.apply(handlers[0], testing.make_event(), dsn=receiver.dsns.admin.render())
-    assert len(await notes(receiver)) == 2 * len(handlers) + 1
-
-
-async def test_a_router_refuses_that_write_before_it_is_sent(receiver, lane, own):
+@pytest.mark.parametrize("in_router", [False, True])
+async def test_a_write_through_another_connection_is_refused_before_it_is_sent(receiver, lane, own, in_router):
     handlers, lines = own
     for handler in handlers:
-        (router := Router()).on("*")(handler)
-        with pytest.raises(HandlerFailed, match="another connection") as failed:
-            await apply(lane, router, mistakes=Mistakes(accept_outside_writes=True))
+        with pytest.raises(HandlerFailed, match=r"another connection.*transaction\.join") as failed:
+            await apply(lane, routed(handler) if in_router else handler)
         assert failed.value.line == lines[handler]
     assert (await receiver.inbox(), await notes(receiver)) == ([], set())
+
+
+@pytest.mark.parametrize("in_router", [False, True])
+async def test_that_write_can_be_accepted(receiver, lane, own, in_router):
+    handlers, _ = own
+    mistakes = Mistakes(accept_outside_writes=True)
+    for number, handler in enumerate(handlers):
+        await apply(lane, routed(handler) if in_router else handler, number, mistakes=mistakes)
+    assert (len(await notes(receiver)), mistakes.count) == (len(handlers), 0)
 
 
 @pytest.fixture

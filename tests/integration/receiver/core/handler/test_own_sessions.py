@@ -9,6 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, relationship
 
 from receiver.core.handler.mistakes import Mistakes
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import Note, add, apply, notes
@@ -39,7 +40,12 @@ def engine(receiver):
 
 
 async def mistakes_of(lane, handler):
-    await apply(lane, handler, mistakes=(mistakes := Mistakes()))
+    try:
+        await apply(lane, handler, mistakes=(mistakes := Mistakes()))
+    except HandlerFailed as failed:
+        if "unwritten changes" not in str(failed):
+            raise
+        return 1
     return mistakes.count
 
 

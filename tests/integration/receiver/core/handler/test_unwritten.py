@@ -8,10 +8,10 @@ from sqlalchemy import NullPool, create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from receiver import Router
-from receiver.core.handler.mistakes import MistakeKind, Mistakes
+from receiver.core.handler.mistakes import Mistakes
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.manual_examples import engine_of
-from tests.support.receiver.fixtures.notes_table import Note, apply, notes
+from tests.support.receiver.fixtures.notes_table import Note, add, apply, notes
 
 pytestmark = pytest.mark.lowest
 
@@ -25,11 +25,6 @@ async def engine(receiver, lane):
 @pytest.fixture
 def async_engine(engine):
     return create_async_engine(engine.url.set(drivername="mysql+aiomysql"), poolclass=NullPool)
-
-
-def routed(function):
-    (router := Router()).on("*")(function)
-    return router
 
 
 @pytest.fixture
@@ -74,21 +69,54 @@ def losing_handlers(engine, async_engine):
     return *plain, adds_async, never_closes_async
 
 
-async def test_a_lost_change_is_reported(lane, losing_handlers):
-    for number, handler in enumerate(losing_handlers):
-        await apply(lane, handler, number, mistakes=(mistakes := Mistakes()))
-        found = [(kind, line.rpartition(":")[0]) for kind, line in mistakes.take()]
-        assert found == [(MistakeKind.UNWRITTEN_CHANGE, __file__)], handler
+async def test_a_lost_change_fails_the_result(receiver, lane, losing_handlers):
+    for handler in losing_handlers:
+        with pytest.raises(HandlerFailed, match=rf"unwritten changes at {__file__}:.*transaction\.join"):
+            await apply(lane, handler)
+    assert await receiver.inbox() == []
 
 
-async def test_the_report_can_be_switched_off(lane, losing_handlers):
-    await apply(lane, losing_handlers[0], mistakes=(mistakes := Mistakes(accept_outside_writes=True)))
-    assert mistakes.count == 0
+async def test_the_check_can_be_switched_off(lane, losing_handlers):
+    assert (await apply(lane, losing_handlers[0], mistakes=Mistakes(accept_outside_writes=True))).applied
 
 
-async def test_a_router_reports_it_and_goes_on(lane, losing_handlers):
-    applied = await apply(lane, routed(losing_handlers[0]), mistakes=(mistakes := Mistakes()))
-    assert (applied.outcome, mistakes.count) == ("applied", 1)
+async def test_a_statement_or_a_model_that_is_only_returned_fails_the_result(receiver, lane):
+    async def of_async(*_):
+        return add("new")
+
+    for handler in (lambda *_: add("new"), lambda *_: [add("new")], lambda *_: Note(name="new"), of_async):
+        with pytest.raises(HandlerFailed, match="the handler returned"):
+            await apply(lane, handler)
+    assert (await apply(lane, lambda transaction, _: transaction.session.merge(Note(name="new")))).applied
+    assert await notes(receiver) == {"new"}
+
+
+@pytest.mark.parametrize("how", ["after a commit", "by an exception"])
+async def test_a_session_on_our_connection_cannot_leave_half_of_its_work(receiver, lane, how):
+    def handler(transaction, _):
+        with suppress(LookupError), Session(transaction.connection) as session:
+            if how == "after a commit":
+                session.add(Note(name="whole"))
+                session.commit()
+            session.add(Note(name="half"))
+            session.flush()
+            if how == "by an exception":
+                raise LookupError
+
+    with pytest.raises(HandlerFailed, match=r"cannot undo.*transaction\.join"):
+        await apply(lane, handler)
+
+
+async def test_a_session_on_our_connection_can_flush_or_commit(receiver, lane):
+    def handler(transaction, _):
+        with Session(transaction.connection) as session, session.begin():
+            session.add(Note(name="committed"))
+        with Session(transaction.connection) as session:
+            session.add(Note(name="flushed"))
+            session.flush()
+
+    await apply(lane, handler)
+    assert await notes(receiver) == {"committed", "flushed"}
 
 
 async def test_no_alarm_without_a_loss(lane, engine, async_engine):

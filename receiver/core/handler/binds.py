@@ -1,0 +1,91 @@
+"""Finds out which engine a session of the application writes through, and where an engine leads.
+
+A session can have several engines (binds), such as one for each model, or a primary and a replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import closing
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import Connection, Engine, TableClause
+from sqlalchemy.exc import UnboundExecutionError
+
+if TYPE_CHECKING:
+    from orbit.mysql.connection.application import Application
+
+_SAMPLE_WRITE: Final = TableClause("receiver_receipts").update()
+"""It is never executed. The `RoutingSession` of SQLAlchemy's documentation would send an INSERT to a replica."""
+
+
+class AmbiguousBind(TypeError):
+    """A session has no default engine, and has either several other engines or none."""
+
+
+class Destination(NamedTuple):
+    """Where the connections of an engine lead, compared with the receiver's, and whether they commit by themselves."""
+
+    is_our_server: bool
+    has_our_name: bool
+    has_autocommit: bool
+
+
+_destinations: Final[WeakKeyDictionary[Engine, tuple[Application, Destination]]] = WeakKeyDictionary()
+
+
+def bind_of(session: Any) -> Engine | Connection:
+    """Return the session's default engine, or else its only one. Raises AmbiguousBind."""
+    try:
+        bind = bind_for_write(session, _SAMPLE_WRITE)
+    except UnboundExecutionError:
+        binds = declared_binds(session)
+        if len(set(binds.values())) != 1:
+            raise AmbiguousBind(
+                "cannot tell the session's engine; give it the one for the receiver's database as `bind`"
+            ) from None
+        (bind,) = set(binds.values())
+    return bind
+
+
+def bind_for_write(session: Any, statement: object, mapper: object = None) -> Engine | Connection:
+    """Return the engine that the session would choose during a flush. Many only recognise a write by `_flushing`."""
+    was_flushing, session._flushing = session._flushing, True  # noqa: SLF001 - SQLAlchemy's recipe reads it
+    try:
+        bind: Engine | Connection = session.get_bind(mapper=mapper, clause=statement)
+    finally:
+        session._flushing = was_flushing  # noqa: SLF001
+    return bind
+
+
+def declared_binds(session: Any) -> Mapping[object, Engine | Connection]:
+    """Return the session's `binds`, for which SQLAlchemy 2.0 has no public attribute."""
+    binds: Mapping[object, Engine | Connection]
+    binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001
+    return binds
+
+
+def known_destination(engine: Engine, ours: Application) -> Destination | None:
+    """Return what `destination_of` would, if that needs no connection."""
+    if engine.dialect.name != "mysql":
+        return Destination(is_our_server=False, has_our_name=False, has_autocommit=False)
+    compared_with, destination = _destinations.get(engine, (None, None))
+    return destination if compared_with == ours else None  # after a failover, ours is another server
+
+
+def destination_of(engine: Engine, ours: Application) -> Destination:
+    """Ask a connection of the engine, because one server can have several addresses. Raises SQLAlchemy's errors.
+
+    This blocks, or needs a greenlet if the engine is async. The answer is kept.
+    """
+    from orbit.mysql.connection.session import SERVER_ID  # a process that only sends tasks needs no driver of ours
+
+    if (destination := known_destination(engine, ours)) is None:
+        # A bare cursor, because neither the application's listeners nor `watch` should take this for a read.
+        with engine.connect() as connection, closing(connection.connection.cursor()) as cursor:
+            cursor.execute(f"SELECT {SERVER_ID}, DATABASE(), @@autocommit")
+            ((server, database, autocommit),) = cursor.fetchall()
+        destination = Destination(server == ours.server_id, database == ours.database, bool(autocommit))
+        _destinations[engine] = ours, destination
+    return destination
