@@ -48,10 +48,6 @@ _BYTES_BESIDE_TEXT: Final = 128
 _SYNTAX_ERROR: Final = 1064
 _AUTO_INCREMENT_CONFLICT: Final = 1869
 
-_NO_LOCKS: Final = (
-    "a handler needs the table receiver_state: run `receiver migrate`, and grant SELECT, INSERT and UPDATE on it"
-)
-
 _pipelines: Final[dict[Transaction, Pipeline]] = {}
 
 
@@ -191,7 +187,7 @@ class Pipeline:
                 if self._prepare_retry(waiting, error, was_joined=len(texts) > 1):
                     continue
                 if waiting[0].is_ours and self.transaction.failure is None:
-                    failure = StatementFailed(errno_of(error), Kind.CONFIGURATION, _NO_LOCKS)
+                    failure = StatementFailed(errno_of(error), Kind.CONFIGURATION, locks.NEEDS_TABLE)
                     raise self.transaction.doom(failure) from None
                 if (queued := waiting[0].queued) is None:
                     raise

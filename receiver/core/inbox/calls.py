@@ -110,7 +110,7 @@ class Statements(Protocol):
         """Return an exception that points at the interrupted queued statement, or else `error`."""
 
     async def flush(self) -> None:
-        """Send what is queued. Raises HandlerFailed and StatementFailed."""
+        """Send what is queued, and lock the turn if that was asked for. Raises HandlerFailed and StatementFailed."""
 
 
 class Dispatcher(Protocol):
@@ -173,7 +173,10 @@ class HandlerCalls:
 
     In a short try (see `queue`), `short_s` gives the time that the handler has for an event. `took_s` is the time of
     the calls that have succeeded. `current` has the events of the call that is running or has failed, be it by a
-    statement that it had queued. A wait for the turn, of up to `patience_s`, moves the deadline.
+    statement that it had queued.
+
+    A wait for the turn, of up to `patience_s`, moves the deadline. With `waits_first`, the handler is only called once
+    the transaction has the turn for itself.
     """
 
     def __init__(
@@ -184,11 +187,13 @@ class HandlerCalls:
         batched: bool = False,
         short_s: Callable[[Event], float] | None = None,
         patience_s: float = LONGEST_WAIT_S,
+        waits_first: bool = False,
     ) -> None:
         self._on_result = on_result
         self._deadline = deadline
         self._limit_s = BATCH_LIMIT_S if batched else math.inf
         self._short_s = short_s
+        self.waits_first = waits_first
         self._clock = CallClock(patience_s)
         self._now = self._clock.now
         self._created_at = self._now()
@@ -320,7 +325,7 @@ class HandlerCalls:
         self._is_batch |= self._are_separable(events_by_call)
         statements.clock, statements.receiver_name = self._clock, self._receiver_name
         statements.is_batch = self._is_batch
-        if self._must_run_alone:
+        if self._must_run_alone or self.waits_first:
             statements.run_alone()
         # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
         end = min(self._deadline - COMMIT_RESERVE_S, self._now() + self._limit_s - self.took_s)
@@ -348,6 +353,8 @@ class HandlerCalls:
         return first is None or not first.batch or any(function is not first for function in others)
 
     async def _call(self, transaction: Transaction, events: Sequence[Event], statements: Statements) -> None:
+        if self.waits_first:
+            await statements.flush()
         started_at, queued_before = self._now(), statements.queued_count
         await self._on_result.invoke(transaction, events, self._waiting, undoable=self._undoable)
         ended_at, function = self._now(), self._on_result.function_for(events[0])

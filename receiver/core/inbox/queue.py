@@ -49,6 +49,7 @@ from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.health import Health
 from receiver.core.inbox.lookups import FindDiscarded, mark_discarded, mark_stored
 from receiver.core.inbox.outcome import (
+    NO_TURN,
     Applied,
     Blameless,
     Discarded,
@@ -69,7 +70,9 @@ if TYPE_CHECKING:
     from receiver.core.inbox.store import Store, Verdict
 
 _DEADLOCK_ADVICE: Final = "if your application gets error 1213 on the handler's rows, set RECEIVER_BATCH_SIZE=1"
-
+_CROWDED_S: Final = 300.0
+"""A call that does not get its turn within the lease is cut off at its first statement. For so long after that, calls
+that run alone wait before they begin. That must end, because their work before a statement then takes the turn too."""
 
 _LOGGER: Final = "receiver.inbox.queue"  # users' filters know this name
 _log: Final = get_logger(_LOGGER)
@@ -129,6 +132,7 @@ class InboxQueue:
         """Only those that are leased from Orbit."""
         self._blocked_at = -math.inf
         """When the latest transaction has ended, if it was stuck, or was a short try that has failed."""
+        self._crowded_until = -math.inf
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
@@ -259,9 +263,14 @@ class InboxQueue:
         for entry in batch:
             entry.short_try = entry.short_try and self._may_cut_short(entry)  # its habit may have changed
         short_s = self._sizer.short_try_s if all(entry.short_try for entry in batch) else None
-        patience_s = min(entry.start_by for entry in batch) - self.clock.now()
+        now = self.clock.now()
         return HandlerCalls(
-            self._store.on_result, deadline, batched=len(batch) > 1, short_s=short_s, patience_s=patience_s
+            self._store.on_result,
+            deadline,
+            batched=len(batch) > 1,
+            short_s=short_s,
+            patience_s=min(entry.start_by for entry in batch) - now,
+            waits_first=now < self._crowded_until and self._habit_of(batch[0]) >= Habit.ALONE,
         )
 
     @watched("inbox")
@@ -298,6 +307,8 @@ class InboxQueue:
                     self._observer.called(event, took_s)
         if not isinstance(error, Blameless):
             self._note_speed(batch, calls, error, started_at)
+        elif error.reason == NO_TURN and calls is not None and not calls.waits_first:
+            self._crowded_until = self.clock.now() + _CROWDED_S
         if calls is not None and error is not None and calls.was_stuck(error):
             self._waiting.note_stuck(batch[0], calls.durations[-1][1], self.clock.now())
         if error is None:

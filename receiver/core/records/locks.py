@@ -22,6 +22,11 @@ _EXCLUSIVELY: Final = f"INSERT {_ROW} ON DUPLICATE KEY UPDATE name = name"
 _SHARED: Final = f"INSERT IGNORE {_ROW}"
 
 
+NEEDS_TABLE: Final = (
+    "a handler needs the table receiver_state: run `receiver migrate`, and grant SELECT, INSERT and UPDATE on it"
+)
+
+
 class TurnMode(Enum):
     SHARED = auto()
     EXCLUSIVE = auto()
@@ -34,8 +39,12 @@ def lock_name(name: str) -> str:
     return _EXCLUSIVELY.format(f"'lock:{zlib.crc32(name.encode(errors='surrogatepass')) % ROWS}'")
 
 
+def turn_row(receiver_name: str) -> str:
+    return f"turn:{receiver_name}"
+
+
 def lock_turn(receiver_name: str, mode: TurnMode, *, is_oceanbase: bool) -> str:
     """Return the statement that locks a receiver's turn, for all its queues. OceanBase has no shared row locks."""
     # In hexadecimal digits, the name reads the same in every `sql_mode` that the application may have.
-    row = f"_utf8mb4 X'{f'turn:{receiver_name}'.encode().hex()}'"
+    row = f"_utf8mb4 X'{turn_row(receiver_name).encode().hex()}'"
     return (_SHARED if mode is TurnMode.SHARED and not is_oceanbase else _EXCLUSIVELY).format(row)

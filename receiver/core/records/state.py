@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.json.values import format_time, parse_time
 from receiver.core.records.access import RowReader, sql
+from receiver.core.records.locks import turn_row
 from receiver.core.records.privileges import breaking_differences
 from receiver.core.records.schema import receiver_state
 
@@ -157,6 +158,15 @@ async def _move_forward(transaction: Transaction, scope: Mapping[str, str], name
     stored = await setdefault(transaction, scope, name, format_time(until))
     if not stored or parse_time(stored, name) < until:
         await write(transaction, scope, name, format_time(until))
+
+
+async def create_turn(transaction: Transaction, receiver_name: str) -> None:
+    """Create the row of a receiver's turn, without waiting for a call that has it.
+
+    A call would create it too. But until that commits, it cannot share it, and if it fails, the others deadlock.
+    """
+    if await read(transaction, _WHOLE_DATABASE, name := turn_row(receiver_name)) is None:
+        await setdefault(transaction, _WHOLE_DATABASE, name, "")
 
 
 async def read_embedded_queue(transaction: Transaction) -> str | None:

@@ -89,6 +89,7 @@ class Fence:
     ) -> None:
         self._scope = scope
         self._halt = halt
+        self._has_handler = has_handler
         self._can_pause = has_handler and halt is None
         # This is None before `resume`, and if the table is missing. The end of a restore replaces the whole object, so
         # the late answer to an earlier query only changes the old one, and cannot begin the pause again.
@@ -132,6 +133,8 @@ class Fence:
             # not marked the row as paused yet, learns from it that the restore is over.
             if await state.find_obstacle(transaction) is None:
                 await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(reading).decode())
+                if self._has_handler:  # the row is missing at the first start, and in a backup from before that
+                    await state.create_turn(transaction, self._scope["consumer_name"])
             return reading
 
         reading = await if_migrated(lanes.run(work, budget_s=CALL_TIMEOUT_S))

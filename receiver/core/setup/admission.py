@@ -23,7 +23,7 @@ import msgspec
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.core.inbox.outcome import InvalidEvent
-from receiver.core.records import state
+from receiver.core.records import locks, state
 from receiver.core.records.state import SHARED_OWNER
 from receiver.core.setup import names
 from receiver.core.setup.binding import HANDLER_NOTE, identify_database
@@ -87,6 +87,8 @@ class Admission:
         await check_time_zone(lane, self._settings.handler)
         self._binding = binding
         self._has_state = await state.why_unusable(lane) is None
+        if self._settings.handler is not None and not self._has_state:
+            raise Refusal(locks.NEEDS_TABLE)
         self.earlier_names = (await names.read_names(lane, self._settings.scope, subscription)).others
 
     async def admit_connection(self, transaction: Transaction) -> None:

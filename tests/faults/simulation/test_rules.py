@@ -14,6 +14,7 @@ from tests.support.simulation.scenario import Fault, Flaw, Function, Result, Sce
 QUEUEING = Function("queueing", Style.QUEUEING)
 BATCH = Function("batch", Style.BATCH)
 SLOW = Function("slow", call_s=0.2)
+READING = Function("reading", reads=True)
 
 
 def run(results, faults=(), **options):
@@ -66,6 +67,32 @@ def test_hanging_retries_leave_room_for_slow_results():
     good = [Result(task, SLOW, at=20) for task in range(100)]
     latencies_s = run([Result(2000, SLOW), *hanging, *good]).latencies_s
     assert max(latencies_s[result.event_id] for result in good) < 1.25 * len(good) * SLOW.call_s / 2
+
+
+def test_a_hanging_call_that_runs_alone_delays_the_others_by_its_own_time():
+    good = [Result(task, READING, at=task / 4) for task in range(400)]
+    history = run([Result(1000, READING, at=1, flaw=Flaw.CALL_HANGS), *good])
+    assert max(history.latencies_s[result.event_id] for result in good) < 5.5
+    assert {history.calls[result.event_id] for result in good} == {1}
+
+
+def test_blocked_retries_that_run_alone_leave_time_for_new_results():
+    locked = [Result(1000 + row, READING, at=1, rows=[row]) for row in range(12)]
+    good = [Result(task, READING, at=40 + task / 20) for task in range(1000)]
+    history = run(locked + good, [Fault(Trouble.LOCKED_ROWS, lasts_s=120, rows=range(12))])
+    assert max(history.latencies_s[result.event_id] for result in good) < 3
+    assert {history.calls[result.event_id] for result in good} == {1}
+
+
+@pytest.mark.parametrize("call_s", [0.05, 3])
+@pytest.mark.parametrize("receivers", [1, 2, 8])
+def test_many_receivers_keep_the_turn_busy_and_lose_no_attempt(receivers, call_s):
+    results = [Result(task, READING, extra_s=call_s) for task in range(100)]
+    history = simulate(Scenario(results, receivers=receivers))
+    assert (history.violation, history.attempts_lost.total()) == (None, 0)
+    assert max(history.acknowledged_at.values()) < 1.15 * len(results) * call_s
+    # Each transaction may cut off one call before its receiver knows of the crowd.
+    assert history.calls.total() <= len(results) + receivers * Scenario.transactions
 
 
 def test_retries_that_succeed_get_all_transactions():

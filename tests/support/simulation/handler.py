@@ -28,7 +28,7 @@ class Functions:
         return result.function
 
     def habit_of(self, event):
-        return Habit.SHARES
+        return Habit.ALONE if self.function_for(event).reads else Habit.SHARES
 
     async def statements_of(self, transaction):
         transaction.pipeline = transaction.pipeline or Pipeline(transaction)
@@ -39,6 +39,8 @@ class Functions:
         function, flaws = results[0].function, [result.flaw for result in results]
         self._history.calls.update(event.event_id for event in events)
         self._history.note(transaction.session.name, "calls", function.name, *(event.event_id for event in events))
+        if function.reads and not transaction.pipeline.has_turn:
+            await transaction.pipeline.take_turn()
         await asyncio.sleep(function.call_s + sum(result.extra_s for result in results))
         steps = [step for result in results for step in _steps(result)]
         if function.style is Style.QUEUEING:
@@ -79,6 +81,7 @@ class Pipeline:
         self.first_sent_at = None
         self.bulk_s = 0.0
         self.suspects = ()
+        self._needs_turn = self.has_turn = False
         self.queued = []
         """Each statement, with the events of the call that has queued it."""
 
@@ -93,8 +96,21 @@ class Pipeline:
     def locate_timeout(self, error):
         return error
 
+    async def take_turn(self):
+        async def wait(session):
+            timeout_s = self.clock.next_wait_s
+            self.clock.stop()
+            await session.lock(("state", "turn"), timeout_s)
+            self.clock.start()
+            self.has_turn = True
+
+        await self.send([wait], ())
+
+    def run_alone(self):
+        self._needs_turn = True
+
     async def flush(self):
-        await self.send([], ())
+        await (self.take_turn() if self._needs_turn and not self.has_turn else self.send([], ()))
 
     async def send_as_one(self, steps, events):
         is_first = self.first_sent_at is None and not self.queued

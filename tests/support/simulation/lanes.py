@@ -48,13 +48,14 @@ class Lanes:
         try:
             try:
                 async with asyncio.timeout_at(deadline) as limit:
+                    transaction.limit = limit
                     value = await work(transaction)
             except Exception as error:  # noqa: BLE001 - as in a lane
                 self._history.note(transaction.session.name, "fails:", repr(error))
                 await transaction.roll_back()
                 raise _verdict(error, transaction.failure, expired=limit.expired()) from None
             if writes:
-                await transaction.commit(min(deadline - now(), DEFAULT_TIMES.commit_s))
+                await transaction.commit(min(limit.when() - now(), DEFAULT_TIMES.commit_s))
             return value
         finally:
             self._idle_connections += transaction.is_connected

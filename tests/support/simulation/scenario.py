@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum, auto
-from functools import cached_property
+from functools import cache, cached_property
 from random import Random
 
 WATCHDOG_S = 0.5
@@ -28,6 +28,8 @@ class Function:
     statement_s: float = 0.0001
     is_upsert: bool = False
     """Whether a batch function writes all its rows with one statement, instead of a list."""
+    reads: bool = False
+    """Whether its calls run alone. The model has no shared locks, so they only wait for each other."""
 
     @property
     def batch(self):
@@ -131,6 +133,8 @@ def draw_scenario(seed):
     random = Random(seed)
     rows = range(random.choice([2, 10, 100]))
     results = _draw_results(random, rows)
+    if seed % 5 == 0:
+        results = [replace(result, function=_reading(result.function)) for result in results]
     troubles = random.sample(list(Trouble), random.randint(1, 4))
     return Scenario(
         results,
@@ -140,6 +144,12 @@ def draw_scenario(seed):
         batch_size=random.choice([None, None, None, 1, 4]),
         seed=seed,
     )
+
+
+@cache
+def _reading(function):
+    """Results with the same function must get the same object."""
+    return function and replace(function, reads=function.style is not Style.QUEUEING)
 
 
 def _draw_results(random, rows):

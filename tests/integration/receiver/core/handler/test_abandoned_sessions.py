@@ -35,7 +35,12 @@ def with_identity(change):
         (lambda _: None, 1),
         (with_identity(lambda session_id, server: (session_id + 1000, server)), 0),
         (with_identity(lambda session_id, _: (session_id, "another")), 0),
-        (lambda monkeypatch: monkeypatch.setattr("receiver.core.inbox.calls._UPTIME", Statement("SELECT '', -1")), 0),
+        (
+            lambda monkeypatch: monkeypatch.setattr(
+                "receiver.core.inbox.abandoned._UPTIME", Statement("SELECT '', -1")
+            ),
+            0,
+        ),
     ],
     ids=["the same server", "a proxy", "a failover", "a restart"],
 )

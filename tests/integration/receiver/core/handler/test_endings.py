@@ -83,7 +83,8 @@ async def test_callbacks_without_a_free_thread_are_logged(lane, monkeypatch):
 
 
 @pytest.mark.usefixtures("lane")
-async def test_callbacks_after_an_unanswered_commit_are_logged(receiver):
+async def test_callbacks_are_logged_if_a_commits_outcome_stays_unknown(receiver, monkeypatch):
+    monkeypatch.setattr("receiver.core.inbox.witness.SETTLE_TIMEOUT_S", 0)
     dsn = receiver.dsns.admin
     async with MySQLProxy(*dsn.hosts[0]) as proxy:
         armed = proxy.arm(DropCommitOk())

@@ -270,9 +270,9 @@ async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
             errors.append(str(error))
             raise
         if not errors:
-            await transaction.execute("SELECT SLEEP(0.01)")
+            await transaction.execute("DO SLEEP(0.01)")
 
-    queue = tables.queue(count, dsn=tables.dsns.admin)
+    queue = tables.queue(count, dsn=tables.dsns.admin, has_only_written=True)
     await asyncio.gather(*map(queue.apply, events))
     assert queue.tally.alone_after_group < len(events) / 4
     assert any("1213" in one for one in errors)

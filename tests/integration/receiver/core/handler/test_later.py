@@ -14,7 +14,6 @@ from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT, NotCommitted
 from orbit.mysql.times import LaneTimes
 from orbit.mysql.transaction import JOINED_BYTES
 from receiver import testing
-from receiver.core.handler.call import Handler
 from receiver.core.handler.encryption_scope import note_decrypted
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.inbox.calls import HandlerCalls
@@ -24,7 +23,7 @@ from receiver.core.quarantine.refusal import RefusedEvent
 from tests.support.database.admin import session
 from tests.support.database.router import router
 from tests.support.differential.values import BAD_UPDATES, FAILING_UPDATE, GOOD_UPDATES, at_each_position
-from tests.support.receiver.fixtures.database import NAME, PATIENT
+from tests.support.receiver.fixtures.database import NAME, PATIENT, KnownWriter
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, Note, add, apply, apply_together, event_of, notes
 from tests.support.timeouts import time_out, turns
 from tests.support.wire.events import QUEUE
@@ -65,11 +64,19 @@ def named(names):
     return [{"name": name} for name in names]
 
 
+class Writer(KnownWriter):
+    """Its tables are known to be transactional, so no call sends the queue to find that out."""
+
+    def __init__(self, handler):
+        super().__init__(handler)
+        self._habits.has_probed = lambda _cases, _tables: True
+
+
 class Batch:
     """One try to store events in one transaction."""
 
     def __init__(self, lane, handler):
-        self._store = UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
+        self._store = UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Writer(handler))
         self._deadline = asyncio.get_running_loop().time() + BUDGET_S
         self._calls = HandlerCalls(self._store.on_result, self._deadline)
 
@@ -118,7 +125,7 @@ async def test_each_later_statement_sees_the_queued_ones(receiver, lane, kind):
 
 async def test_a_savepoint_undoes_only_what_was_queued_in_it(receiver, lane, kind):
     async def handler(tx, event):
-        savepoint = await answer(tx.session.begin_nested())
+        savepoint = await answer(tx.connection.begin_nested())
         tx.execute_later(add("undone"))
         await answer(savepoint.rollback())
         tx.execute_later(add(event.event_id))
@@ -155,10 +162,10 @@ async def test_a_moved_wrapper_writes_once(receiver, lane):
 
     def handler(tx, event):
         tx.execute_later(add(event.event_id))
-        return book(tx.session, event) if event == SECOND else None
+        return book(tx.session, event)
 
-    await Batch(lane, handler).store()
-    assert await notes(receiver) == {event.event_id for event in EVENTS}
+    await apply(lane, handler)
+    assert await notes(receiver) == {FIRST.event_id}
 
 
 @pytest.mark.with_features
@@ -220,7 +227,7 @@ async def test_a_later_call_cannot_catch_the_error(receiver, lane, kind):
         tx.execute_later(add("twice"))
         if event == THIRD:
             try:
-                await answer(tx.fetch("SELECT 1"))
+                await answer(tx.execute("DO 0"))
             except BaseException as error:  # noqa: BLE001
                 caught.append(error)
 
@@ -272,8 +279,8 @@ async def test_each_dict_must_match(receiver, lane, kind):
     await receiver.sql("INSERT INTO notes VALUES ('a'), ('b')")
 
     async def handler(tx, event):
-        tx.execute_later(TOUCH, {"name": "need not match"})
         tx.execute_later(TOUCH, named(names if event == SECOND else "ab"), must_match=True)
+        tx.execute_later(TOUCH, {"name": "need not match"})
 
     for names in [["missing"], *at_each_position("missing", ["a", "b"])]:  # noqa: B007 - the handler's
         failure = await Batch(lane, kind(handler)).failure()
@@ -297,7 +304,7 @@ async def test_the_kept_message_has_no_decrypted_data(lane, kind, decrypting):
     async def handler(tx, event):
         if event == decrypting:
             note_decrypted()
-        statement = "SELECT FROM :value" if event == SECOND else "SELECT :value"
+        statement = "DO FROM :value" if event == SECOND else "DO :value"
         tx.execute_later(statement, {"value": secret if event == decrypting else "harmless"})
 
     failure = await Batch(lane, kind(handler)).failure()
@@ -373,24 +380,24 @@ async def touch_own_row(tx, event):
     tx.execute_later(TOUCH, {"name": event.event_id})
 
 
-async def touch_and_read(tx, event):
+async def touch_and_wait(tx, event):
     await touch_own_row(tx, event)
     if event == THIRD:
         with suppress(Exception):
-            await answer(tx.fetch("SELECT 1"))
+            await answer(tx.execute("DO 0"))
 
 
-sent_at_the_end_or_by_a_read = pytest.mark.parametrize("handler", [touch_own_row, touch_and_read])
+sent_at_the_end_or_by_a_later_call = pytest.mark.parametrize("handler", [touch_own_row, touch_and_wait])
 
 
 @pytest.mark.long
-@sent_at_the_end_or_by_a_read
+@sent_at_the_end_or_by_a_later_call
 async def test_a_locked_row_is_not_the_handlers_failure(receiver, locker, kind, handler):
     lane = receiver.lane(receiver.dsns.admin, times=LaneTimes(row_lock_s=1))
     assert (await Batch(lane, kind(handler)).failure(NotCommitted)).errno == LOCK_WAIT_TIMEOUT
 
 
-@sent_at_the_end_or_by_a_read
+@sent_at_the_end_or_by_a_later_call
 async def test_a_deadlock_is_not_the_handlers_failure(receiver, locker, kind, handler):
     # MySQL rolls back the transaction that has written less.
     await locker.sql("INSERT INTO notes VALUES " + ", ".join(f"('z{number}')" for number in range(200)))
@@ -401,7 +408,7 @@ async def test_a_deadlock_is_not_the_handlers_failure(receiver, locker, kind, ha
     assert (await failure).errno == DEADLOCK
 
 
-@sent_at_the_end_or_by_a_read
+@sent_at_the_end_or_by_a_later_call
 async def test_the_time_limit_names_the_waiting_statement(receiver, locker, kind, handler, monkeypatch):
     monkeypatch.setattr("receiver.core.inbox.calls.COMMIT_RESERVE_S", BUDGET_S - 700)
     lane = receiver.lane(receiver.dsns.admin, times=PATIENT)
@@ -422,10 +429,10 @@ async def round_trips(receiver):
     async with MySQLProxy(*receiver.dsns.admin.hosts[0]) as proxy:
         lane = receiver.lane(receiver.dsns.admin.with_host("127.0.0.1", proxy.port))
 
-        async def count(handler):
+        async def count(handler, events=EVENTS):
             await apply(lane, lambda tx, _: tx.execute("DO 0"), 9)
             before = proxy.round_trips(1)
-            await Batch(lane, handler).store()
+            await Batch(lane, handler).store(events)
             return proxy.round_trips(1) - before
 
         yield count
@@ -435,8 +442,8 @@ OWN_ROUND_TRIPS = 2
 
 
 async def queue_two(tx, event):
-    tx.execute_later(ADD, {"name": "new"})
-    tx.execute_later(RENAME, {"old": "new", "new": event.event_id}, must_match=True)
+    tx.execute_later(ADD, {"name": event.event_id}, must_match=True)
+    tx.execute_later("DO 0")
 
 
 async def test_a_batch_that_queues_takes_one_round_trip(receiver, round_trips, kind):
@@ -446,23 +453,21 @@ async def test_a_batch_that_queues_takes_one_round_trip(receiver, round_trips, k
 
 @pytest.mark.parametrize(("length", "expected"), [(10, 1), (JOINED_BYTES // 20, 3)], ids=["short", "over the bound"])
 async def test_a_list_takes_few_round_trips(round_trips, length, expected):
-    def handler(tx, event):
-        if event == FIRST:
-            tx.execute_later(add("a"))
-            assert tx.execute("UPDATE notes SET name = LEFT(:name, 1)", named(["x" * length] * 50)) == 50
+    def handler(tx, _):
+        tx.execute_later(add("a"))
+        assert tx.execute("UPDATE notes SET name = LEFT(:name, 1)", named(["x" * length] * 50)) == 50
 
-    assert await round_trips(handler) == OWN_ROUND_TRIPS + expected
+    assert await round_trips(handler, [FIRST]) == OWN_ROUND_TRIPS + expected
 
 
 async def test_a_flush_joins_its_deletes(receiver, round_trips):
     await receiver.sql("INSERT INTO notes VALUES ('a'), ('b'), ('c')")
 
-    def handler(tx, event):
-        if event == FIRST:
-            for note in tx.session.query(Note).all():
-                tx.session.delete(note)
+    def handler(tx, _):
+        for note in tx.session.query(Note).all():
+            tx.session.delete(note)
 
-    assert (await round_trips(handler), await notes(receiver)) == (OWN_ROUND_TRIPS + 2, set())
+    assert (await round_trips(handler, [FIRST]), await notes(receiver)) == (OWN_ROUND_TRIPS + 2, set())
 
 
 async def check_lists_and_queue(receiver, lane):

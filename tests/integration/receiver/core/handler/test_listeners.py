@@ -10,7 +10,7 @@ from orbit.mysql.errors import CommitUnconfirmed
 from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import until
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
-from toxiproxy import DropCommitOk, MySQLProxy
+from toxiproxy import CutBeforeCommit, DropCommitOk, MySQLProxy
 
 pytestmark = pytest.mark.lowest
 
@@ -72,13 +72,16 @@ async def test_a_failure_is_a_rollback(receiver, lane, listening, mistake, expec
 
 
 @pytest.mark.usefixtures("lane")
-async def test_an_unanswered_commit_is_announced_as_neither(receiver, listening):
+@pytest.mark.parametrize(
+    ("fault", "end", "rows"), [(DropCommitOk, "after_commit", {"handler"}), (CutBeforeCommit, "after_rollback", set())]
+)
+async def test_an_unanswered_commit_is_announced_as_it_has_ended(receiver, listening, fault, end, rows):
     heard, dsn = [], receiver.dsns.admin
     async with MySQLProxy(*dsn.hosts[0]) as proxy:
-        armed = proxy.arm(DropCommitOk())
+        armed = proxy.arm(fault())
         with pytest.raises(CommitUnconfirmed):
             await apply(receiver.lane(dsn.with_host("127.0.0.1", proxy.port)), listening(heard))
-    assert (armed.fired, names(heard), await notes(receiver)) == (True, ["before_commit"], {"handler"})
+    assert (armed.fired, names(heard), await notes(receiver)) == (True, ["before_commit", end], rows)
 
 
 async def test_listeners_of_all_engines_hear_of_a_call_that_does_not_use_sqlalchemy(lane):

@@ -132,6 +132,7 @@ async def test_the_update_clause_is_formatted(receiver, assignment, expected):
 
 def count_inserts(tx, statement, rows, expected_count=None):
     """Run a statement, and return how many INSERTs the server has got for it."""
+    tx.execute("DO 0")  # the first statement takes along the INSERT that locks the turn
     status = "SHOW SESSION STATUS LIKE 'Com_insert'"
     ((_, before),) = tx.fetch(status)
     assert tx.execute(statement, rows) == (expected_count or len(rows))

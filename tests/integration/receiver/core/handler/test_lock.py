@@ -85,6 +85,7 @@ async def test_only_the_same_name_waits_until_the_transaction_ends(receiver, tot
         if not commits:
             raise LookupError
 
+    await store(receiver, lambda transaction, _: transaction.execute("DO 0"), 4)  # a start would create the turn's row
     if has_row:
         await store(receiver, lambda transaction, _: transaction.lock("counter"), 0)
     holding = store(receiver, hold, 1)

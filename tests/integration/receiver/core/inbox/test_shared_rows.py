@@ -52,7 +52,7 @@ async def test_only_a_batch_deadlocks_with_a_transfer(receiver, monkeypatch, bat
         await application.sql("COMMIT")
         return None
 
-    queue = receiver.queue(credit, times=PATIENT, budget_s=DEADLINE_S, batch_size=batch_size)
+    queue = receiver.queue(credit, times=PATIENT, budget_s=DEADLINE_S, batch_size=batch_size, has_only_written=True)
     async with session(receiver.dsns.admin) as application:
         await application.sql("BEGIN")
         await application.sql("UPDATE wallets SET balance = balance - 1 WHERE id = 1")
@@ -82,7 +82,7 @@ async def test_a_handler_that_deadlocks_by_itself_finishes(receiver, receivers):
             errors.append(str(error))
             raise
 
-    queues = [receiver.queue(credit_both) for _ in range(receivers)]
+    queues = [receiver.queue(credit_both, has_only_written=True) for _ in range(receivers)]
     events = results(range(1, 41))
     await asyncio.gather(*(queues[number % receivers].apply(event) for number, event in enumerate(events)))
     assert any("1213" in error for error in errors)

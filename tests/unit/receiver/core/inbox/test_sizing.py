@@ -7,12 +7,12 @@ import pytest
 from orbit.mysql.errors import DEADLOCK, Kind, NotCommitted, Stage
 from orbit.runtime import lease_clock
 from receiver import Router
-from receiver.core.handler.call import Handler
 from receiver.core.inbox.calls import Span
 from receiver.core.inbox.decision import LARGEST_BATCH
 from receiver.core.inbox.outcome import Applied
 from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.sizing import COMMITS_TO_DOUBLE, HOLD_TARGET_S
+from tests.support.receiver.fixtures.database import KnownWriter
 from tests.support.wire.events import an_event, an_id
 
 CALL_S = {"quick": HOLD_TARGET_S / 15.5, "slow": 2 * HOLD_TARGET_S, "batch": 2 * HOLD_TARGET_S}
@@ -26,7 +26,7 @@ class TimedStore:
         router.on("quick", "slow")(lambda transaction, event: None)
         router.on("batch", batch=True)(lambda transaction, events: None)
         router.ignore("ignored")
-        self.on_result = Handler(router)
+        self.on_result = KnownWriter(router)
         self.deadlocks = self.running = self.most_running = 0
         self.batches = []
 
