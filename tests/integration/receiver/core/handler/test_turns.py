@@ -11,9 +11,11 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.event import listen
 from structlog.testing import capture_logs
 
+from orbit.mysql.connection import session
 from receiver import Router
 from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S, until
+from tests.support.receiver.fixtures.database import PATIENT
 from tests.support.receiver.fixtures.notes_table import Note, add, event_of, notes
 
 pytestmark = [pytest.mark.usefixtures("lane", "counter")]
@@ -173,7 +175,8 @@ class Holder:
         self._receiver, self._functions = receiver, {function.__name__: function for function in functions}
         self._numbers = count(1)
         self._is_holding, self.release = asyncio.Event(), asyncio.Event()
-        self.queues = [receiver.queue(self._handle, dsn=receiver.dsns.admin) for _ in range(2)]
+        options = {"dsn": receiver.dsns.admin, "times": PATIENT, "budget_s": DEADLINE_S}
+        self.queues = [receiver.queue(self._handle, **options) for _ in range(2)]
 
     async def _handle(self, tx, event):
         await self._functions[event.handler](tx, event)
@@ -324,7 +327,6 @@ async def queues_for_good(tx, event):
 
 async def count_calls_beside_failures(receiver, function):
     """Return how often the function was called for each good result, while every fourth one fails."""
-    await receiver.sql("CREATE TABLE lasting (name TEXT) ENGINE = MyISAM")
     calls = Counter()
 
     async def handler(tx, event):
@@ -340,9 +342,21 @@ async def count_calls_beside_failures(receiver, function):
     return calls
 
 
-@pytest.mark.parametrize("function", [reads, adds_an_object, names_a_lock, listens, writes_for_good, queues_for_good])
+@pytest.mark.parametrize("function", [reads, adds_an_object, names_a_lock, listens])
 async def test_no_call_is_repeated_for_a_neighbour(receiver, function):
     assert set((await count_calls_beside_failures(receiver, function)).values()) == {1}
+
+
+@pytest.mark.parametrize("function", [writes_for_good, queues_for_good])
+async def test_a_write_that_no_rollback_undoes_is_not_repeated(receiver, monkeypatch, function):
+    # A server with GTIDs refuses such a write in a transaction, unless it is not logged.
+    monkeypatch.setattr(session, "SETTINGS", (*session.SETTINGS, session.Setting("sql_log_bin", "0", "")))
+    await receiver.sql("CREATE TABLE lasting (name TEXT) ENGINE = MyISAM")
+    try:
+        await count_calls_beside_failures(receiver, function)
+        assert await column(receiver, "SELECT COUNT(*) FROM lasting") == [36]
+    finally:
+        await receiver.sql("DROP TABLE lasting")
 
 
 async def test_calls_that_only_send_writes_share_a_transaction(receiver):
