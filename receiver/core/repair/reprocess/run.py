@@ -30,6 +30,7 @@ from orbit.protocol.events.event import Event
 from receiver.core.inbox.calls import HandlerCalls, function_of
 from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.outcome import Blameless
+from receiver.core.inbox.retries import family_of
 from receiver.core.inbox.sizing import HOLD_TARGET_S, DeadlockLimit
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.records import event_sql, state
@@ -282,7 +283,8 @@ def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
     """Return the events of one subject that the function gets: the applied ones, oldest first.
 
     A pruned event has no result to pass. The events before it are left out too, because their older results would
-    overwrite what the handler wrote for the pruned event.
+    overwrite what the handler wrote for the pruned event. As in a delivery, no failure follows a success of the same
+    task or of its manual retries.
     """
     rows = sorted((row for row in history if row.applied), key=lambda row: row.event.task_version)
     # Within a task the version decides, even if Orbit's clock went back. So an event's time is never taken to be
@@ -294,7 +296,13 @@ def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
         latest[event.task_id] = max(event.occurred_at, latest.get(event.task_id, event.occurred_at))
         sort_keys[event.event_id] = latest[event.task_id], bool(event.retry_of)
     events: list[Event] = []
+    succeeded: set[str] = set()
     for row in sorted(rows, key=lambda row: sort_keys[row.event.event_id]):
+        family = family_of(row.event)
+        if row.event.state == "SUCCEEDED":
+            succeeded.add(family)
+        elif family in succeeded:
+            continue
         if row.pruned:
             events.clear()
         else:

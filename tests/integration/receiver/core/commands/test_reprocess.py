@@ -46,6 +46,15 @@ def process(receiver, **variables):
     return ReceiverProcess(*f"{RUN}counted".split(), variables=variables_without_orbit(receiver.dsns.run) | variables)
 
 
+async def test_no_failure_follows_the_success_of_a_retry(ran, receiver, store):
+    first = await store(1, key="a", state="FAILED")
+    retry = await store(2, key="a", retry_of=first.task_id)
+    await store(3, key="a", state="FAILED", retry_of=first.task_id)
+    await receiver.sql("DELETE FROM calls")
+    await ran(f"{RUN}counted", variables=variables_without_orbit(receiver.dsns.run))
+    assert await calls(receiver) == [first.event_id, retry.event_id]
+
+
 async def test_a_fixed_handler_repairs_what_its_bug_wrote(ran, receiver, store):
     first = await store(1, key="a", state="FAILED", task_version=9)
     retry = await store(2, key="a", retry_of=first.task_id)
