@@ -186,9 +186,10 @@ class Pipeline:
                 results += self._take_answered(waiting, answers)
                 if self._prepare_retry(waiting, error, was_joined=len(texts) > 1):
                     continue
-                if waiting[0].is_ours and self.transaction.failure is None:
-                    failure = StatementFailed(errno_of(error), Kind.CONFIGURATION, locks.NEEDS_TABLE)
-                    raise self.transaction.doom(failure) from None
+                if waiting[0].is_ours:
+                    self.transaction.doom(StatementFailed(errno_of(error), Kind.CONFIGURATION, locks.NEEDS_TABLE))
+                    assert self.transaction.failure is not None  # an earlier one, if the error is temporary
+                    raise self.transaction.failure from None
                 if (queued := waiting[0].queued) is None:
                     raise
                 raise self._stop_at(queued, as_sqlalchemy_error(error, waiting[0].sql)) from None

@@ -24,21 +24,21 @@ leave traces that no rollback undoes.
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 from orbit.mysql.errors import Kind, StatementFailed
 from receiver.core.handler.effects import Action, Effect
 from receiver.core.handler.habits import case_of
+from receiver.core.inbox.blameless import REGROUPED
 from receiver.core.inbox.habit import Habit
-from receiver.core.inbox.outcome import REGROUPED
 from receiver.core.records.locks import TurnMode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
+    from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
     from receiver.core.handler.habits import Habits
-    from receiver.core.handler.pipeline import Pipeline
 
 _READS: Final = "the call reads"
 _READS_ELSEWHERE: Final = "the call uses another connection or a cache"
@@ -48,6 +48,13 @@ _WRITES: Final = frozenset({Action.INSERT, Action.CHANGE, Action.OWN_WRITE})
 _MAY_PRECEDE_NAME: Final = frozenset({Action.LOCK, Action.OWN_WRITE})
 
 
+class _Pipeline(Protocol):
+    transaction: Transaction
+    is_batch: bool
+    turn_mode: TurnMode | None
+    has_turn: bool
+
+
 class Turn:
     """Follows one call, and sets the pipeline's `turn_mode`. Its methods raise StatementFailed to regroup.
 
@@ -55,7 +62,7 @@ class Turn:
     `has_begun` is true once the call has done anything but name locks.
     """
 
-    def __init__(self, pipeline: Pipeline, habits: Habits, events: Sequence[Event], *, is_exempt: bool) -> None:
+    def __init__(self, pipeline: _Pipeline, habits: Habits, events: Sequence[Event], *, is_exempt: bool) -> None:
         self._pipeline = pipeline
         self._habits = habits
         self._cases = set(map(case_of, events))

@@ -11,6 +11,7 @@ calls             the calls of the handler in it
 call_clock        the clock of those calls, which stands still while they wait for their turn
 abandoned         kills the session of a call's cancelled statement
 witness           finds out for their callbacks whether an unconfirmed COMMIT has succeeded
+blameless         no I/O: the error of a transaction that is regrouped, or has not got its turn
 habit             no I/O: whether the calls for a type can share a transaction
 queue             starts the transactions, and repeats them, also after an unconfirmed COMMIT
 entry             no I/O: an event in the queue

@@ -16,8 +16,9 @@ from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirme
 from orbit.runtime.exceptions import line_of
 from orbit.runtime.logs import get_logger
 from receiver.core.inbox.abandoned import HandlerSession
+from receiver.core.inbox.blameless import NO_TURN, REGROUPED, Blameless
 from receiver.core.inbox.call_clock import LONGEST_WAIT_S, CallClock
-from receiver.core.inbox.outcome import NO_TURN, REGROUPED, Blameless, HandlerFailed
+from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.witness import Witness
 
 if TYPE_CHECKING:

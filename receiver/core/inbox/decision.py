@@ -21,7 +21,8 @@ from orbit.mysql.errors import (
     classify_application,
 )
 from receiver.core.inbox.attempts import Retrying
-from receiver.core.inbox.outcome import Applied, Blameless, EventRefused, HandlerFailed, Outcome
+from receiver.core.inbox.blameless import Blameless
+from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 
 LARGEST_BATCH: Final = 256

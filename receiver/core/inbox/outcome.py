@@ -9,11 +9,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
-from orbit.mysql.errors import NotCommitted
 from receiver.core.inbox.cause import HasSubject, signature
 
 if TYPE_CHECKING:
-    from orbit.mysql.errors import CommitUnconfirmed
+    from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 
 
 class Outcome(StrEnum):
@@ -177,14 +176,6 @@ class HandlerFailed(EventRefused):
 
     def __str__(self) -> str:
         return f"the handler failed for event {self.event_id}: {self.cause}"
-
-
-REGROUPED: Final = "a call needs to run alone or in its own transaction, so the receiver repeats it that way"
-NO_TURN: Final = "the call has not got its turn in time"
-
-
-class Blameless(NotCommitted):
-    """A transaction was rolled back for the reason REGROUPED or NO_TURN. That is no failure, so it is repeated."""
 
 
 class Undecided(Exception):

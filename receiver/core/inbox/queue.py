@@ -31,6 +31,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.progress import idle, watched
 from receiver.core.inbox.attempts import ATTEMPTS
+from receiver.core.inbox.blameless import NO_TURN, Blameless
 from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
 from receiver.core.inbox.capacity import HORIZON_S, Capacity
 from receiver.core.inbox.decision import (
@@ -48,16 +49,7 @@ from receiver.core.inbox.entry import Caller, Entry
 from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.health import Health
 from receiver.core.inbox.lookups import FindDiscarded, mark_discarded, mark_stored
-from receiver.core.inbox.outcome import (
-    NO_TURN,
-    Applied,
-    Blameless,
-    Discarded,
-    EventRefused,
-    Outcome,
-    Undecided,
-    failure_log_fields,
-)
+from receiver.core.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
 from receiver.core.inbox.sizing import BatchSizer
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.inbox.waiting import LIMITS, WaitingEntries

@@ -27,9 +27,9 @@ from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
+from receiver.core.inbox.blameless import Blameless
 from receiver.core.inbox.calls import HandlerCalls, function_of
 from receiver.core.inbox.habit import Habit
-from receiver.core.inbox.outcome import Blameless
 from receiver.core.inbox.retries import family_of
 from receiver.core.inbox.sizing import HOLD_TARGET_S, DeadlockLimit
 from receiver.core.inbox.store import STORE_TIMEOUT_S

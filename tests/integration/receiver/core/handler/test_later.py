@@ -452,9 +452,11 @@ async def test_a_batch_that_queues_takes_one_round_trip(receiver, round_trips, k
 
 
 @pytest.mark.parametrize(("length", "expected"), [(10, 1), (JOINED_BYTES // 20, 3)], ids=["short", "over the bound"])
-async def test_a_list_takes_few_round_trips(round_trips, length, expected):
+async def test_a_list_takes_few_round_trips(receiver, round_trips, length, expected):
+    await receiver.sql("INSERT INTO notes VALUES ('a')")
+
     def handler(tx, _):
-        tx.execute_later(add("a"))
+        tx.execute_later(TOUCH, {"name": "a"})
         assert tx.execute("UPDATE notes SET name = LEFT(:name, 1)", named(["x" * length] * 50)) == 50
 
     assert await round_trips(handler, [FIRST]) == OWN_ROUND_TRIPS + expected

@@ -11,7 +11,7 @@ from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.database.admin import session
 from tests.support.processes.waiting import DEADLINE_S
-from tests.support.receiver.fixtures.database import PATIENT
+from tests.support.receiver.fixtures.database import NAME, PATIENT
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, event_of
 from tests.support.wire.events import QUEUE
 
@@ -52,7 +52,7 @@ async def total(receiver):
     return total
 
 
-def store(receiver, handler, number, name="first"):
+def store(receiver, handler, number, name=NAME):
     """Store a result with the account that has only SELECT, INSERT and UPDATE."""
     target = UncheckedStore(
         receiver.lane(times=PATIENT), consumer_name=name, queue_id=QUEUE, on_result=Handler(handler)
@@ -85,7 +85,7 @@ async def test_only_the_same_name_waits_until_the_transaction_ends(receiver, tot
         if not commits:
             raise LookupError
 
-    await store(receiver, lambda transaction, _: transaction.execute("DO 0"), 4)  # a start would create the turn's row
+    await receiver.create_turn()
     if has_row:
         await store(receiver, lambda transaction, _: transaction.lock("counter"), 0)
     holding = store(receiver, hold, 1)

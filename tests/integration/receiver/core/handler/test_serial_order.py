@@ -22,7 +22,7 @@ TABLES = {
     "items": "id BINARY(16) PRIMARY KEY, k INT, n BIGINT, KEY (k)",
     "journal": "k INT, n BIGINT",
 }
-ADD_ITEM = "INSERT INTO items VALUES (UNHEX(MD5(UUID())), :k, :n)"
+ADD_ITEM = "INSERT INTO items VALUES (RANDOM_BYTES(16), :k, :n)"
 
 
 def mix(old, new):

@@ -29,6 +29,7 @@ async def counter(receiver):
     await receiver.sql("CREATE TABLE counter (total INT NOT NULL)")
     await receiver.sql("INSERT INTO counter VALUES (0)")
     await receiver.sql("CREATE TABLE customers (name INT, visits INT)")
+    await receiver.create_turn()
 
 
 async def column(receiver, query):

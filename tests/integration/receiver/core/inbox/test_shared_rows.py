@@ -20,6 +20,7 @@ CREDIT = "UPDATE wallets SET balance = balance + 100 WHERE id = :id"
 async def wallets(receiver):
     await receiver.sql("CREATE TABLE wallets (id INT PRIMARY KEY, balance INT NOT NULL)")
     await receiver.sql("INSERT INTO wallets VALUES (1, 0), (2, 0)")
+    await receiver.create_turn()
 
 
 async def balances(receiver):

@@ -14,17 +14,20 @@ from receiver.core.repair.reprocess.index import SubjectIndex
 from receiver.core.repair.reprocess.run import ReprocessRun
 from receiver.core.restore.fence import Fence
 from tests.support.processes.waiting import DEADLINE_S
+from tests.support.receiver.fixtures.database import KnownWriter
 
 
-async def reprocess(history, *, progress=lambda _: None, **options):
+async def reprocess(history, *, progress=lambda _: None, reads=False, **options):
     """Return the ids of the events that each transaction has called the handler for."""
     steps = []
 
-    async def handler(_transaction, event):
+    async def handler(transaction, event):
+        if reads:
+            await transaction.fetch("SELECT 1")
         steps[-1].append(event.event_id)
 
     with closing(SubjectIndex()) as index:
-        run = ReprocessRun(history.receiver.lane(), index, dict(history.scope), "fix", Handler(handler), **options)
+        run = ReprocessRun(history.receiver.lane(), index, dict(history.scope), "fix", KnownWriter(handler), **options)
         position = await run.begin()
         await run.read_inbox(position, progress)
         while not position.finished:
@@ -46,6 +49,11 @@ async def test_small_results_share_a_transaction(history, events, monkeypatch):
     read = []
     assert await reprocess(history, progress=read.append) == [events]
     assert sum(read) == len(events)
+
+
+async def test_a_function_that_reads_has_a_transaction_for_each_task(history, events, monkeypatch):
+    monkeypatch.setattr(module, "HOLD_TARGET_S", 3600)
+    assert await reprocess(history, reads=True) == [events[:1], events[1:]]
 
 
 async def test_a_batch_size_does_not_divide_a_task(history, events):
