@@ -4,7 +4,7 @@ The user names it with `RECEIVER_HANDLER=package.module:function`.
 
     async def on_result(transaction: Transaction, event: Event) -> None:
         found = await transaction.execute(
-            "UPDATE orders SET state = IF(state = 'SUCCEEDED', state, :state) WHERE order_key = :key",
+            "UPDATE orders SET state = :state WHERE order_key = :key",
             {"key": event.key, "state": event.state},
         )
         if not found:  # as after a restore; the result would otherwise count as applied

@@ -66,11 +66,9 @@ async def test_queued_writes_keep_a_success_after_a_late_failure(receiver):
     await receiver.sql("INSERT INTO orders VALUES ('order-1', 'NEW')")
     handler = handler_in(*PAGE.blocks("Queue your writes"))
 
-    for event in (
-        testing.make_event(key="order-1"),
-        testing.make_event(key="order-1", state="FAILED", error_code="DECLINED"),
-    ):
+    failure = testing.make_event(key="order-1", state="FAILED", error_code="DECLINED")
+    for event in (testing.make_event(key="order-1", retry_of=failure.task_id), failure):
         await testing.apply(handler, event, dsn=receiver.dsns.admin.render())
 
     assert await receiver.sql("SELECT state FROM orders") == [{"state": "SUCCEEDED"}]
-    assert len(await receiver.sql("SELECT state FROM history")) == 2
+    assert len(await receiver.sql("SELECT state FROM history")) == 1
