@@ -16,9 +16,7 @@ from receiver.core.handler.after_import import call_after_import
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from orbit.mysql.dsn import DSN
     from receiver.core.feature import Feature, Project
-    from receiver.core.handler.mistakes import Mistakes
 
 
 def _has_app() -> bool:
@@ -104,11 +102,6 @@ def has_user_code(handler: Any) -> bool:
     if getattr(handler, "celery", None) is None:
         return has_functions(handler)
     return bool(import_module("receiver.celery.worker.user_functions").has_user_functions(handler))
-
-
-def warn_of_handler(handler: object, dsn: DSN, mistakes: Mistakes) -> None:
-    for feature in in_use():
-        feature.warn_of_handler(handler, dsn, mistakes)
 
 
 def patch_celery_when_imported() -> None:

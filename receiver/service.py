@@ -126,7 +126,6 @@ class Receiver:
         separate_loops()
         enable_loggers()  # by default, the program's `dictConfig` disables all loggers that exist before it
         warn_of_weak_tls(self._settings.dsn)
-        features.warn_of_handler(self._settings.handler, self._settings.dsn, self._settings.mistakes)
         check_patches()
         warn_of_ignored_settings(self._settings.handler)
         self._shutdown, self._monitor, self._is_outcome_unreported = Shutdown(), None, True

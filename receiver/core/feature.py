@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
-    from orbit.mysql.dsn import DSN
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
@@ -21,7 +20,6 @@ if TYPE_CHECKING:
     from receiver.core.consume.deliveries import RetryRules
     from receiver.core.consume.reporting import ExceptionFields
     from receiver.core.consume.services import Services
-    from receiver.core.handler.mistakes import Mistakes
     from receiver.core.inbox.queue import Observer
     from receiver.core.observe.survey import Examination, Survey
     from receiver.core.observe.unanswered import Unanswered
@@ -69,9 +67,6 @@ class Feature:
     def ignored_settings(self, handler: object, checked: Collection[str]) -> Iterable[IgnoredSetting]:
         """Return the settings and options that have no effect, except the settings in `checked`."""
         return ()
-
-    def warn_of_handler(self, handler: object, dsn: DSN, mistakes: Mistakes) -> None:
-        """Log what would keep the handler's writes out of its transaction."""
 
     def may_start_orbit(self, variables: Mapping[str, str]) -> bool:
         """Whether `start_orbit` may do so, as far as the settings show."""

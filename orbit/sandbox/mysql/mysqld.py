@@ -45,6 +45,8 @@ SETTINGS = (
     "--loose-innodb-redo-log-capacity=48M",
     "--max-connections=400",
     "--character-set-server=utf8mb4",
+    # In the machine's own zone, a receiver with a handler would need a zone in its DSN.
+    "--default-time-zone=+00:00",
     # The accounts allow any host. Without this option, every connection would wait for a DNS lookup.
     "--skip-name-resolve",
     # MySQL 9.7 has GTIDs by default, but 8.0 and 8.4 do not. Without them, the outbox's relay has to poll.

@@ -29,7 +29,6 @@ from orbit.sdk.runner.service import DRAIN_S as TASKS_DRAIN_S
 from orbit.sdk.runner.service import HARD_STOP_S, registry_of, worker_of
 from orbit.terminal.app import named_app
 from orbit.terminal.options import LONGEST_DRAIN
-from receiver import features
 from receiver.app.commands.application import resolve_app_option, use_app
 from receiver.app.commands.reload import drain_when_pipe_closes, run_with_reload, take_reload_pipe
 from receiver.app.definition import App
@@ -138,7 +137,6 @@ def work(
     drain_s = _drain_timeout_s(drain, waits_for_tasks=waits_for_tasks)
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
-    features.warn_of_handler(settings.handler, settings.dsn, settings.mistakes)
     check_patches()
     warn_of_ignored_settings(app)
     if reason := describe_ambiguous_retention(os.environ, settings.retention):

@@ -14,7 +14,6 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
-from receiver import features
 from receiver.core.command.run import EXIT_FAILURE, fail, read_settings, run_or_exit
 from receiver.core.command.waiting import wait_for_services
 from receiver.core.consume.run import DRAIN_S, consume
@@ -52,7 +51,6 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
     """Consume until a signal arrives. After a second signal, the exit code is 1."""
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
-    features.warn_of_handler(settings.handler, settings.dsn, settings.mistakes)
     check_patches()
 
     async def find_subscription() -> None:

@@ -25,7 +25,6 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
-from receiver import features
 from receiver.core.command.inspection import resolve_task_id
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, read_subscribed_settings, run_or_exit
 from receiver.core.consume.subscription import find_subscription
@@ -56,7 +55,6 @@ def replay(
         raise click.UsageError("give exactly one of --missing, --gap, --since, --task and --all")
     settings = read_subscribed_settings()
     warn_of_weak_tls(settings.dsn)
-    features.warn_of_handler(settings.handler, settings.dsn, settings.mistakes)
     collect_less_often()
     if task_id is not None:
         task_id = run_or_exit(resolve_task_id(task_id))

@@ -20,7 +20,6 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import traceback_text, wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
-from receiver import features
 from receiver.core.command.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
 from receiver.core.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.core.handler.function import is_handler_named
@@ -33,6 +32,7 @@ from receiver.core.repair.verify.reading import TableReader
 from receiver.core.settings import load_batch_size, load_mistakes, load_settings, warn_of_weak_tls
 from receiver.core.setup.last_handler import read_configured_handler
 from receiver.core.setup.startup import check_essentials
+from receiver.core.setup.time_zone import check_time_zone
 
 if TYPE_CHECKING:
     from receiver.core.handler.mistakes import Mistakes
@@ -55,7 +55,6 @@ def reprocess(name: str, function: str) -> None:
         fail(str(error).replace(HANDLER_VARIABLE, "--handler"), EXIT_USAGE)
     warn_of_weak_tls(settings.dsn)
     mistakes, batch_size = read_settings(load_mistakes), read_settings(load_batch_size)
-    features.warn_of_handler(handler, settings.dsn, mistakes)
     counts = run_or_exit(_reprocess(settings, name, handler, mistakes, batch_size, show_traceback=show_traceback))
     write_lines(f"processed={counts.processed} stale={counts.stale} pruned={counts.pruned}")
     if counts.pruned:
@@ -84,6 +83,7 @@ async def _reprocess(
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
             await check_essentials(lane)
+            await check_time_zone(lane, function)
             if reason := await state.why_unusable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
             if is_handler_named(function, await read_configured_handler(lane, settings) or ""):

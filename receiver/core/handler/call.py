@@ -85,9 +85,9 @@ _AFTER_DUE_TIMERS_S: Final = 0.001
 
 _LIBRARY_MODULES: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.core.handler.")
 """An error that was raised in one of these is reported at the definition of the user's function instead."""
-_NEEDS_APP: Final = (
-    'uses the models of Django, so add "receiver.django" to INSTALLED_APPS, and set DJANGO_SETTINGS_MODULE; without'
-    " that app, the ORM's writes can be applied twice"
+_NEEDS_SETUP: Final = (
+    'uses the models of Django, so call django.setup() before it imports them. Or add "receiver.django" to'
+    " INSTALLED_APPS, and set DJANGO_SETTINGS_MODULE"
 )
 _NO_EXEC: Final = (
     "this session is SQLAlchemy's, not SQLModel's: write session.scalars(select(...)) instead of exec, or get your own"
@@ -102,10 +102,8 @@ def load_handler(name: str) -> OnResult:
     try:
         handler = as_handler(load_named(name))
     except NotFound as error:
-        # Importing Django's models without a set-up Django raises this error. The message advises our app, because the
-        # obvious remedy, a call of django.setup(), would let the ORM commit on a connection of its own.
-        needs_app = type(error.error).__name__ == "AppRegistryNotReady"
-        raise SettingsError(HANDLER_VARIABLE, f"{_NEEDS_APP}. It {error}" if needs_app else str(error)) from None
+        needs_setup = type(error.error).__name__ == "AppRegistryNotReady"
+        raise SettingsError(HANDLER_VARIABLE, f"{_NEEDS_SETUP}. It {error}" if needs_setup else str(error)) from None
     if problem := why_not_a_handler(handler):
         raise SettingsError(HANDLER_VARIABLE, problem)
     if isinstance(handler, Router):

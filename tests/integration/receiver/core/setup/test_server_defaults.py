@@ -16,10 +16,13 @@ from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.setup.startup import DatabaseRefused
 from receiver.core.setup.time_zone import check_time_zone
 from tests.support.checkout import ROOT
+from tests.support.database.admin import named_rows
+from tests.support.receiver.fixtures.history import HANDLER
 from tests.support.receiver.fixtures.notes_table import apply, notes
 
 pytestmark = pytest.mark.usefixtures("receiver_dsns")  # a new database for each test, on the server of this file
 
+REPROCESS = f"reprocess --run again --handler {HANDLER['RECEIVER_HANDLER']}"
 LONDON = "GMT0BST,M3.5.0/1,M10.5.0"
 AZORES = "AZOT1AZOST,M3.5.0/0,M10.5.0/1"
 """It equals UTC for seven months, and so on some days and half a year later too."""
@@ -101,7 +104,7 @@ async def test_a_start_is_refused_and_both_choices_work(history, lane, in_china)
     assert await history.sql("SELECT 1 FROM receiver_inbox WHERE accepted_at > UTC_TIMESTAMP(6)") == []
 
 
-@pytest.mark.parametrize("command", ["replay --all", "quarantine retry --all", "doctor"])
+@pytest.mark.parametrize("command", ["replay --all", "quarantine retry --all", "doctor", REPROCESS])
 async def test_each_command_with_a_handler_is_refused(history, in_china, command):
     await history.with_handler()
     await history.result()
@@ -152,6 +155,7 @@ def server_in(zone, monkeypatch):
 @pytest.mark.long
 @pytest.mark.parametrize("zone", ["UTC0", LONDON, AZORES])
 async def test_the_systems_zone_must_be_utc_all_year(server_in, zone):
+    await named_rows(server_in.admin, "SET GLOBAL time_zone = 'SYSTEM'")
     async with Lane(server_in.admin) as lane:
         with nullcontext() if zone == "UTC0" else pytest.raises(DatabaseRefused, match="SYSTEM"):
             await check_time_zone(lane, note_offset)
