@@ -56,6 +56,7 @@ class Case:
     call_s: float
     receivers: int
     sample: Callable[[Run, Orbit, Receiver, Case], Sample]
+    function: str = "on_result"
 
 
 class _Backlog:
@@ -153,6 +154,7 @@ def _join(_: Run, orbit: Orbit, receiver: Receiver, case: Case) -> Sample:
 CASES: Final = {
     "1 s, one": Case(1, 1, _drain),
     "1 s, four": Case(1, 4, _drain),
+    "1 s, four, with a name": Case(1, 4, _drain, "with_name"),
     "0.5 s, six": Case(0.5, 6, _drain),
     "0.1 s, four": Case(0.1, 4, _drain),
     "3 s, eight": Case(3, 8, _drain),
@@ -178,7 +180,7 @@ def _compare(run: Run, orbit: Orbit, producer: Agent, name: str, receiver_name: 
     case = CASES[name]
     settings = {
         "RECEIVER_NAME": receiver_name,
-        "RECEIVER_HANDLER": "bench.agents.slow:on_result",
+        "RECEIVER_HANDLER": f"bench.agents.slow:{case.function}",
         CALL_VARIABLE: str(case.call_s),
     }
     with running_receiver(orbit, producer, case.receivers, **settings) as receiver, ExitStack() as stack:

@@ -400,6 +400,10 @@ class HandlerCalls:
         self.took_s += took_s
 
     @property
+    def is_waiting_for_turn(self) -> bool:
+        return self._clock.is_stopped
+
+    @property
     def has_reached_batch_limit(self) -> bool:
         return self._overrun is not None and self._limit_s == BATCH_LIMIT_S and self._short_s is None
 

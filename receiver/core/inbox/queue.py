@@ -23,7 +23,7 @@ import random
 from collections.abc import Callable
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, Self
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
 from orbit.mysql.group_commit import GroupTally
@@ -62,6 +62,8 @@ if TYPE_CHECKING:
     from receiver.core.inbox.store import Store, Verdict
 
 _DEADLOCK_ADVICE: Final = "if your application gets error 1213 on the handler's rows, set RECEIVER_BATCH_SIZE=1"
+_DRAIN_PATIENCE_S: Final = 4.0
+"""A call that gets its turn later than this could outlast a drain of 10 s, and its event would then lose an attempt."""
 _CROWDED_S: Final = 300.0
 """A call that does not get its turn within the lease is cut off at its first statement. For so long after that, calls
 that run alone wait before they begin. That must end, because their work before a statement then takes the turn too."""
@@ -86,8 +88,8 @@ class Observer(Protocol):
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers keep to `capacity`. Use it with `async with`.
 
-    When `draining` is set, running transactions finish, and events that wait are released. The events that
-    `find_discarded` names are not stored.
+    When `draining` is set, running transactions finish unless their turn comes too late, and events that wait are
+    released. The events that `find_discarded` names are not stored.
     """
 
     def __init__(
@@ -126,19 +128,32 @@ class InboxQueue:
         """When the latest transaction has ended, if it was stuck, or was a short try that has failed."""
         self._crowded_until = -math.inf
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
+        self._calls: dict[asyncio.Task[list[Verdict]], HandlerCalls] = {}
+        self._ending_waits: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
 
     async def __aenter__(self) -> Self:
+        self._ending_waits = asyncio.create_task(self._end_waits_in_drain(), name="receiver-drain")
         return self
 
     async def __aexit__(self, *_: object) -> None:
         """Cancel the running transactions. Nobody waits for them, and their events come again."""
         self._closed = True
-        for task in self._running:
+        tasks: list[asyncio.Task[Any]] = [*self._running, *filter(None, [self._ending_waits])]
+        for task in tasks:
             task.cancel()
-        if self._running:
-            await asyncio.wait(self._running)
+        if tasks:
+            await asyncio.wait(tasks)
+
+    async def _end_waits_in_drain(self) -> None:
+        await self._draining.wait()
+        await asyncio.sleep(_DRAIN_PATIENCE_S)
+        while self._calls:
+            for task, calls in self._calls.items():
+                if calls.is_waiting_for_turn and not task.cancelling():
+                    task.cancel()
+            await asyncio.sleep(LIMITS.patience_s)
 
     @property
     def has_handler(self) -> bool:
@@ -237,7 +252,9 @@ class InboxQueue:
             deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in batch) - now)
             calls = self._create_calls(batch, deadline)
             task = loop.create_task(self._store_batch(batch, deadline, calls), name="receiver-store")
-            task.add_done_callback(partial(self._on_transaction_done, calls, now))
+            task.add_done_callback(partial(self._on_transaction_done, now))
+            if calls is not None:
+                self._calls[task] = calls
             self._running[task] = batch
             self.tally.count(len(batch))
         if self._waiting and self._timer is None:
@@ -281,10 +298,8 @@ class InboxQueue:
         verdicts = iter(await self._store.apply_batch(wanted, deadline, calls))
         return [Discarded() if entry in discarded else next(verdicts) for entry in batch]
 
-    def _on_transaction_done(
-        self, calls: HandlerCalls | None, started_at: float, task: asyncio.Task[list[Verdict]]
-    ) -> None:
-        batch = self._running.pop(task)
+    def _on_transaction_done(self, started_at: float, task: asyncio.Task[list[Verdict]]) -> None:
+        batch, calls = self._running.pop(task), self._calls.pop(task, None)
         error: Exception | None = None
         try:
             results = [TryResult(verdict) for verdict in task.result()]

@@ -95,6 +95,12 @@ def test_many_receivers_keep_the_turn_busy_and_lose_no_attempt(receivers, call_s
     assert history.calls.total() <= len(results) + receivers * Scenario.transactions
 
 
+def test_a_drain_does_not_wait_for_a_late_turn():
+    results = [Result(task, READING, extra_s=4) for task in range(12)]
+    history = run(results, [Fault(Trouble.DRAIN, at=1, lasts_s=0)])
+    assert history.attempts_lost.total() == 0
+
+
 def test_retries_that_succeed_get_all_transactions():
     """Each result is postponed before the lock ends, and the receiver restarts."""
     results = [Result(task, at=1, rows=[task], extra_s=0.5) for task in range(200)]

@@ -28,6 +28,7 @@ from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
 from receiver.core.inbox.blameless import Blameless
+from receiver.core.inbox.call_clock import LONGEST_WAIT_S
 from receiver.core.inbox.calls import HandlerCalls, function_of
 from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.retries import family_of
@@ -60,10 +61,11 @@ _TRIES: Final = 12
 _READ_TRIES: Final = 30
 _MAX_INSERT_TIME: Final = timedelta(seconds=STORE_TIMEOUT_S)
 """The INSERT of a row ends at most this long after its `accepted_at`, so a query for new rows goes back this far."""
-_OCEANBASE_MARGIN: Final = timedelta(seconds=STORE_TIMEOUT_S + 2)
+_OCEANBASE_MARGIN: Final = timedelta(seconds=STORE_TIMEOUT_S + LONGEST_WAIT_S + 2)
 """How much further that query goes back on OceanBase.
 
-There, no query waits for an uncommitted INSERT, and the clocks of two servers may differ by two seconds.
+There, no query waits for an uncommitted INSERT, whose transaction may also wait for its turn. And the clocks of two
+servers may differ by two seconds.
 """
 
 
