@@ -103,7 +103,7 @@ async def apply(
 
     Creates the receiver's tables if the database has none. If the handler fails, everything is rolled back, and its own
     exception is raised. It is a TimeoutError after `timeout_s`, and a RuntimeError if the handler cannot get a lock, as
-    on rows that the test has not committed. A write through another connection causes a HandlerWarning.
+    on rows that the test has not committed. A write that comes after the call has ended causes a HandlerWarning.
 
     The only default of `dsn` is Django's test database, so that a test cannot write to that of a real receiver by
     accident. Safe to cancel, like `init` and `Store.apply`.

@@ -10,6 +10,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from receiver.core.handler.values import EMPTY_LIST_SQL
+from receiver.core.records.schema import receiver_bodies, receiver_messages, receiver_outbox, receiver_revocations
 
 
 class Action(Enum):
@@ -52,7 +53,9 @@ _DELETE: Final = re.compile(
 _QUERY_WORD: Final = re.compile(r"(?<![\w`.$@])(?:SELECT|TABLE)(?![\w`$])")
 _NO_ROWS: Final = re.compile(r"(?:SHOW|DESCRIBE|DESC|EXPLAIN)\b|SELECT\s+(?:DATABASE\(\)|@@[\w.]+)\Z")
 _WITHOUT_TABLE: Final = re.compile(r"(?:SAVEPOINT|RELEASE|ROLLBACK|SET|DO)\b")
-_OUR_TABLES: Final = frozenset({"RECEIVER_OUTBOX", "RECEIVER_BODIES", "RECEIVER_REVOCATIONS", "RECEIVER_MESSAGES"})
+_OUR_TABLES: Final = frozenset(
+    table.name.upper() for table in (receiver_outbox, receiver_bodies, receiver_revocations, receiver_messages)
+)
 """Those that the outbox and `first_time` use inside a call."""
 _OWN_QUERY: Final = re.compile(
     rf"SELECT\s[\w\s,]+\sFROM\s+(?:{'|'.join(sorted(_OUR_TABLES))})(?:\s+FORCE INDEX \(PRIMARY\))?\s+WHERE\b"

@@ -6,7 +6,9 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from receiver import Receiver, Router
+from receiver.core.handler.habits import Habits
 from receiver.core.inbox import sizing
+from receiver.core.inbox.habit import Habit
 from tests.support.database.admin import named_rows
 from tests.support.platform.reviews import retry
 from tests.support.processes.waiting import eventually
@@ -23,6 +25,7 @@ async def note(tx, event):
 def first_batch_of_eight(monkeypatch):
     """A real replay begins with single results, which could not get out of order."""
     monkeypatch.setattr(sizing, "_UNMEASURED", sizing._Cost(events=4))
+    monkeypatch.setattr(Habits, "of", lambda _self, _case: Habit.SHARES)
 
 
 @pytest.fixture

@@ -462,14 +462,19 @@ async def test_a_list_takes_few_round_trips(receiver, round_trips, length, expec
     assert await round_trips(handler, [FIRST]) == OWN_ROUND_TRIPS + expected
 
 
-async def test_a_flush_joins_its_deletes(receiver, round_trips):
+async def test_a_flush_joins_its_deletes(receiver):
     await receiver.sql("INSERT INTO notes VALUES ('a'), ('b'), ('c')")
 
     def handler(tx, _):
         for note in tx.session.query(Note).all():
             tx.session.delete(note)
+        before = proxy.round_trips(1)
+        tx.session.flush()
+        assert proxy.round_trips(1) == before + 1
 
-    assert (await round_trips(handler, [FIRST]), await notes(receiver)) == (OWN_ROUND_TRIPS + 2, set())
+    async with MySQLProxy(*receiver.dsns.admin.hosts[0]) as proxy:
+        await apply(receiver.lane(receiver.dsns.admin.with_host("127.0.0.1", proxy.port)), handler)
+    assert await notes(receiver) == set()
 
 
 async def check_lists_and_queue(receiver, lane):
