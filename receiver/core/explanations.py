@@ -43,10 +43,7 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
             )
         return f"{error} (the database in {variable})"
     if isinstance(error, SubscriptionClosed):
-        return (
-            f"{error}; if this receiver is still needed, unset any ORBIT_SUBSCRIPTION_ID and run:"
-            " receiver init --subscribe"
-        )
+        return f"{error}; if this receiver is still needed, run: receiver init --subscribe"
     if isinstance(error, HTTPError) and error.code == ErrorCode.RESOURCE_EXHAUSTED and error.message is not None:
         return f"{error}: {printable(error.message)}"  # only Orbit's message says which limit it is, and what to do
     # An embedded Orbit has no URL or credential to check.
