@@ -24,7 +24,7 @@ EXPLAINED_IN = {
     "receiver.dashboard": "[the dashboard](../dashboard.md)",
     "receiver.django": "[Django](django.md#what-the-orm-does-in-a-handler)",
     "receiver.embedded": "[an embedded Orbit](receiver.md#an-embedded-orbit)",
-    "receiver.handler": "[listeners](handlers.md#listeners-and-plugins)",
+    "receiver.handler": "[listeners](handler-details.md#listeners-and-plugins)",
     "receiver.inbox": "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)",
     "receiver.observe": "[a process hangs](../operations.md#a-process-hangs)",
     "receiver.outbox": (

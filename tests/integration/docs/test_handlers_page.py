@@ -36,13 +36,13 @@ def handler_in(code, **names):
     return names["on_result"]
 
 
-async def test_a_name_from_a_row_loses_no_update(receiver):
+async def test_a_name_from_the_event_loses_no_update(receiver):
     await receiver.sql("CREATE TABLE forums (id INT PRIMARY KEY, post_count INT)")
     await receiver.sql("CREATE TABLE topics (id INT PRIMARY KEY, forum_id INT, post_count INT)")
     await receiver.sql("INSERT INTO forums VALUES (1, 0)")
     await receiver.sql("INSERT INTO topics VALUES (7, 1, 0)")
-    _, code = PAGE.blocks("The transaction")
-    event = testing.make_event(labels={"topic": "7"})
+    (code,) = PAGE.blocks("Three speeds")
+    event = testing.make_event(labels={"forum": "1", "topic": "7"})
 
     async with session(receiver.dsns.admin) as other_call:
         await other_call.sql("BEGIN")
