@@ -11,7 +11,8 @@ from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.router import NoRoute
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.exactly_once import resubmission
-from receiver.testing import apply, run_tasks, submitted
+from receiver.testing import apply, make_event, run_tasks, submitted
+from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.manual_examples import engine_of
 
 NOTE = "INSERT INTO notes (task_key, said) VALUES ('', :said)"
@@ -56,6 +57,27 @@ async def handed_back(shop):
     for table in ("receiver_inbox", "receiver_task_views", "notes"):
         await shop.sql(f"DELETE FROM {table}")
     return event
+
+
+async def test_a_body_that_reads_waits_for_no_turn(shop):
+    event, app = await handed_back(shop), App()
+    is_reading, may_return = asyncio.Event(), asyncio.Event()
+
+    @app.task("credit", exactly_once=True)
+    async def credit(tx, order: Credit):
+        await tx.fetch("SELECT said FROM notes")
+
+    @app.on("report")
+    async def report(tx, _):
+        await tx.fetch("SELECT said FROM notes")
+        is_reading.set()
+        await may_return.wait()
+
+    reporting = asyncio.create_task(apply(app, make_event(handler="report"), dsn=shop.dsn, timeout_s=DEADLINE_S))
+    await asyncio.wait_for(is_reading.wait(), DEADLINE_S)
+    assert await apply(app, event, dsn=shop.dsn) == "applied"
+    may_return.set()
+    assert await reporting == "applied"
 
 
 async def test_the_body_and_its_tasks_commit_once_and_come_back_with_a_replay(shop):

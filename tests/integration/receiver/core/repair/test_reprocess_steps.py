@@ -9,10 +9,12 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from receiver.core.handler.call import Handler
+from receiver.core.records import locks
 from receiver.core.repair.reprocess import run as module
 from receiver.core.repair.reprocess.index import SubjectIndex
 from receiver.core.repair.reprocess.run import ReprocessRun
 from receiver.core.restore.fence import Fence
+from tests.support.database.admin import session
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.database import KnownWriter
 
@@ -54,6 +56,16 @@ async def test_small_results_share_a_transaction(history, events, monkeypatch):
 async def test_a_function_that_reads_has_a_transaction_for_each_task(history, events, monkeypatch):
     monkeypatch.setattr(module, "HOLD_TARGET_S", 3600)
     assert await reprocess(history, reads=True) == [events[:1], events[1:]]
+
+
+async def test_a_run_waits_for_the_turn_of_a_receivers_call(history, events):
+    async with session(history.receiver.dsns.admin) as call:
+        await call.sql("BEGIN")
+        await call.sql(locks.lock_turn(history.scope["consumer_name"], locks.TurnMode.SHARED, is_oceanbase=False))
+        running = asyncio.create_task(reprocess(history, reads=True))
+        await history.receiver.until_waiting(1)
+        await call.sql("COMMIT")
+    assert list(chain(*await running)) == events
 
 
 async def test_a_batch_size_does_not_divide_a_task(history, events):

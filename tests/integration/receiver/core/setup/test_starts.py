@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 from structlog.testing import capture_logs
 
+from orbit.mysql.errors import NotCommitted
 from receiver import BindingRefused, Receiver
 from receiver.core.inbox import health
 from receiver.core.setup.connections import warn_of_limit
@@ -35,6 +36,13 @@ async def test_another_database_after_a_reconnect_gets_nothing(history, monkeypa
             assert await history.viewed() == set()
             await history.sql(swap)
             assert await eventually(history.viewed) == {event.task_id}
+
+
+async def test_a_handler_needs_the_table_of_its_turn(history):
+    await history.sql("DROP TABLE receiver_state")
+    with pytest.raises(NotCommitted, match="receiver migrate"):
+        async with Receiver(lambda _transaction, _event: None, variables=history.variables):
+            pass
 
 
 async def test_an_earlier_name_is_not_free_for_another_receiver(history):
