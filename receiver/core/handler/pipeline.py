@@ -186,13 +186,15 @@ class Pipeline:
                 results += self._take_answered(waiting, answers)
                 if self._prepare_retry(waiting, error, was_joined=len(texts) > 1):
                     continue
-                if waiting[0].is_ours:
+                # Without texts, a statement could not be prepared, and ours always can.
+                failed = waiting[0] if texts else next((each for each in waiting if not each.is_ours), waiting[0])
+                if failed.is_ours:
                     self.transaction.doom(StatementFailed(errno_of(error), Kind.CONFIGURATION, locks.NEEDS_TABLE))
                     assert self.transaction.failure is not None  # an earlier one, if the error is temporary
                     raise self.transaction.failure from None
-                if (queued := waiting[0].queued) is None:
+                if (queued := failed.queued) is None:
                     raise
-                raise self._stop_at(queued, as_sqlalchemy_error(error, waiting[0].sql)) from None
+                raise self._stop_at(queued, as_sqlalchemy_error(error, failed.sql)) from None
             except BaseException:
                 self._stopped_at = waiting[len(answers)].queued
                 raise
