@@ -76,7 +76,7 @@ class Habits:
         for name, _ in cases:
             if name not in self._explained:
                 self._explained.add(name)
-                _log.info("calls run alone", handler=name, reason=f"{reason} at {find_line()}", todo=_ADVICE)
+                _log.info("calls run alone", task_type=name, reason=f"{reason} at {find_line()}", todo=_ADVICE)
 
     def _records_of(self, cases: Collection[Case]) -> list[_Record]:
         if len(self._records) > _MAX_CASES:

@@ -306,7 +306,7 @@ async def test_the_line_that_makes_a_type_run_alone_is_logged_once(receiver, fun
     with capture_logs() as lines:
         await asyncio.gather(*(queue.apply(event_of(number, handler="shop.charge")) for number in range(5)))
     (logged,) = [line for line in lines if line["event"] == "calls run alone"]
-    assert (logged["handler"], logged["reason"].endswith(f"{__file__}:{line}")) == ("shop.charge", True)
+    assert (logged["task_type"], logged["reason"].endswith(f"{__file__}:{line}")) == ("shop.charge", True)
     assert "lock(" in logged["todo"]
 
 
