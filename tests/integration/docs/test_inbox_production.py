@@ -23,7 +23,7 @@ SUBMIT, LOOK = PAGE.blocks("Follow a result")
 DEMO, DEMO_OUTPUT = PAGE.blocks("Run the demo")
 _, HANDLER, _ = Page("inbox.md").blocks("Ten minutes on a laptop")
 SET_UP_ORBIT = Page("separate.md").blocks("Install")
-UPGRADE, ROLL_BACK = PAGE.blocks("Deploy and upgrade")
+MIGRATE, UPGRADE, ROLL_BACK = PAGE.blocks("Deploy and upgrade")
 UPGRADE_ORBIT, ROLL_ORBIT_BACK = Page("separate.md").blocks("Upgrade")
 APPLICATION = """mysql -e 'CREATE DATABASE shop;
     CREATE TABLE shop.orders (order_key VARCHAR(128) PRIMARY KEY, state VARCHAR(32))'"""
@@ -103,7 +103,7 @@ def test_the_service_applies_each_result_once_through_a_failure_and_a_kill(host)
     wait_for_cancellation(host, "order-2")
 
     # The checkout stands for both releases, so this only shows that the commands run.
-    for commands in (UPGRADE_ORBIT, VARIABLES + UPGRADE, ROLL_BACK, ROLL_ORBIT_BACK):
+    for commands in (VARIABLES + MIGRATE, UPGRADE_ORBIT, UPGRADE, ROLL_BACK, ROLL_ORBIT_BACK):
         host.run(commands)
 
     # These results are too new to be pruned, so this only shows that the accounts may run the commands.
