@@ -165,6 +165,11 @@ class GuardedConnection(PoolProxiedConnection):
         if must_wait:
             self._send_and_wait([])
 
+    def leave_batch(self) -> None:
+        """See `Turn.leave_batch`."""
+        if self._turn is not None and not self.ended:
+            self._turn.leave_batch()
+
     def _explain_turn(self) -> None:
         if self._turn is not None:
             self._turn.explain(self.find_line)

@@ -106,6 +106,7 @@ def is_handler_session(session: Session) -> bool:
 class _Context(MySQLDialect_aiomysql.execution_ctx_cls):  # type: ignore[misc, valid-type]
     queued: Queued | None = None
     is_queued_flush = False
+    _new_keys: Any = None
 
     def pre_exec(self) -> None:
         super().pre_exec()
@@ -123,6 +124,26 @@ class _Context(MySQLDialect_aiomysql.execution_ctx_cls):  # type: ignore[misc, v
         super().post_exec()
         if self.is_queued_flush:
             self.cursor.rowcount = len(self.compiled_parameters)
+
+    def get_lastrowid(self) -> Any:
+        # SQLAlchemy asks once by itself, to build `inserted_primary_key_rows`.
+        if not (self.isinsert and self.compiled.postfetch_lastrowid and self._new_keys is None):
+            self._note_use_of_new_id()
+        return super().get_lastrowid()
+
+    @property
+    def inserted_primary_key_rows(self) -> Any:
+        self._note_use_of_new_id()
+        return super().inserted_primary_key_rows if self._new_keys is None else self._new_keys
+
+    @inserted_primary_key_rows.setter
+    def inserted_primary_key_rows(self, rows: Any) -> None:
+        self._new_keys = rows
+
+    def _note_use_of_new_id(self) -> None:
+        """Code can keep a new row's id, which would point to nothing if a neighbour's failure undid the row."""
+        if isinstance(dbapi := getattr(self.root_connection, "dbapi", None), GuardedConnection):
+            dbapi.leave_batch()
 
     @property
     def _needs_new_id(self) -> bool:

@@ -13,7 +13,7 @@ class Habit(IntEnum):
     SHARES = 1
     """The calls only send writes, so they can share a transaction, and be repeated with it."""
     OWN_TRANSACTION = 2
-    """A call has used an ORM, a callback or a lock. Calls still run beside others."""
+    """A call has used an ORM, a callback, a lock or a new row's id. Calls still run beside others."""
     ALONE = 3
     """A call has read without naming a lock first."""
     ALONE_FROM_START = 4

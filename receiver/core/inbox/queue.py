@@ -241,11 +241,11 @@ class InboxQueue:
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Unless `overdue`, a small batch waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), self.clock.now()
-        turn_in_s = 0.0
+        stagger_s = 0.0
         while self._waiting and not self._closed and len(self._running) < self._transactions:
             if self._running and not overdue and not self._waiting.has_enough_for_batch():
                 break
-            if turn_in_s := self._waiting.seconds_until_turn(self._running.values(), now):
+            if stagger_s := self._waiting.seconds_to_stagger(self._running.values(), now):
                 break
             if not (batch := self._waiting.take_batch(self._running.values(), now)):
                 break
@@ -258,7 +258,7 @@ class InboxQueue:
             self._running[task] = batch
             self.tally.count(len(batch))
         if self._waiting and self._timer is None:
-            self._timer = loop.call_later(turn_in_s or LIMITS.patience_s, self._on_timer)
+            self._timer = loop.call_later(stagger_s or LIMITS.patience_s, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
@@ -322,7 +322,7 @@ class InboxQueue:
             self._decide(batch, results)
         else:
             self._on_batch_failed(batch, calls, error)
-        # After the callers have had their turn, so that their next events can join the next batch.
+        # After the callers have run, so that their next events can join the next batch.
         asyncio.get_running_loop().call_soon(self._start_transactions)
 
     def _note_speed(
@@ -363,7 +363,7 @@ class InboxQueue:
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
 
     def _on_deadlock(self, victim: list[Entry]) -> None:
-        if self._waiting.begin_turns(victim):
+        if self._waiting.begin_staggering(victim):
             return
         before = self._sizer.deadlock_limit.events
         self._sizer.deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))

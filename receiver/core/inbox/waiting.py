@@ -9,9 +9,9 @@ The rules for batches are:
    succeed and no other event waits, as after a fix.
 4. After a deadlock, all batches are smaller, and grow slowly; see `sizing`.
 5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
-6. For COMMITS_TO_DOUBLE commits after a deadlock, batches of queued writes take turns: a further one only begins once
-   the newest transaction has run for `patience_s`. They share rows, so side by side they would mostly wait for each
-   other, and a request of the application for all of them. Rule 4 only applies to them if turns have not helped.
+6. For COMMITS_TO_DOUBLE commits after a deadlock, batches of queued writes are staggered: a further one only begins
+   once the newest transaction has run for `patience_s`. They share rows, so side by side they would mostly wait for
+   each other, and a request of the application for all of them. Rule 4 only applies to them if that has not helped.
 7. An event whose type is not known to only send writes has its own transaction. If it is for a batch function, it can
    share that with the other events of this function.
 8. A stuck call that runs alone holds up all others. So such retries run one at a time until they succeed, and after one
@@ -69,7 +69,7 @@ class WaitingEntries:
         self._in_order = in_order
         self._entries: deque[Entry] = deque()
         self._do_retries_succeed: bool | None = None
-        self._turns_until = 0
+        self._staggered_until = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -107,23 +107,25 @@ class WaitingEntries:
         self._entries = deque(entry for entry in self._entries if entry not in chosen)
         return taken
 
-    def seconds_until_turn(self, running: Collection[list[Entry]], now: float) -> float:
-        """Return for how long rule 6 holds back the next batch. It only does if all waiting calls take turns."""
+    def seconds_to_stagger(self, running: Collection[list[Entry]], now: float) -> float:
+        """Return for how long rule 6 holds back the next batch. It only does if all waiting calls are staggered."""
         left_s = max((batch[0].sent_at + LIMITS.patience_s - now for batch in running), default=0.0)
-        is_held_back = left_s > 0 and self._sizer.commits < self._turns_until and self._all_take_turns(self._entries)
+        is_held_back = (
+            left_s > 0 and self._sizer.commits < self._staggered_until and self._are_all_staggered(self._entries)
+        )
         return left_s if is_held_back else 0.0
 
-    def begin_turns(self, victim: Sequence[Entry]) -> bool:
+    def begin_staggering(self, victim: Sequence[Entry]) -> bool:
         """Apply rule 6 after a deadlock. Return whether that is a new remedy for this batch, or rule 4 is needed."""
-        were_on = self._sizer.commits < self._turns_until
-        self._turns_until = self._sizer.commits + COMMITS_TO_DOUBLE
-        return not were_on and self._all_take_turns(victim)
+        were_on = self._sizer.commits < self._staggered_until
+        self._staggered_until = self._sizer.commits + COMMITS_TO_DOUBLE
+        return not were_on and self._are_all_staggered(victim)
 
-    def _all_take_turns(self, entries: Iterable[Entry]) -> bool:
+    def _are_all_staggered(self, entries: Iterable[Entry]) -> bool:
         with_call = [entry for entry in entries if entry.function is not None]
-        return bool(with_call) and all(map(self._takes_turns, with_call))
+        return bool(with_call) and all(map(self._is_staggered, with_call))
 
-    def _takes_turns(self, entry: Entry) -> bool:
+    def _is_staggered(self, entry: Entry) -> bool:
         """Single events, and batches that the user has limited, cannot make up for lost concurrency by growing.
 
         A short try is there to get past many blocked events quickly.

@@ -176,7 +176,7 @@ def test_a_run_of_duplicates_is_not_inserted_first():
     assert 0 < history.trace_text().count("DuplicateKey") <= history.scenario.transactions
 
 
-def test_batches_of_queued_writes_take_turns_after_a_deadlock_and_stay_large():
+def test_batches_of_queued_writes_are_staggered_after_a_deadlock_and_stay_large():
     function = Function("queueing", Style.QUEUEING, statement_s=0.0002)
     rows = [int(1000 ** Random(task).random()) for task in range(3000)]
     history = run([Result(task, function, rows=[row]) for task, row in enumerate(rows)], round_trip_s=0.02)
@@ -184,13 +184,13 @@ def test_batches_of_queued_writes_take_turns_after_a_deadlock_and_stay_large():
     assert history.rate > 700
 
 
-def test_queued_writes_of_several_receivers_get_smaller_batches_because_turns_do_not_help():
+def test_queued_writes_of_several_receivers_get_smaller_batches_because_staggering_does_not_help():
     function = Function("queueing", Style.QUEUEING, statement_s=0.0002)
     results = [Result(task, function, rows=[Random(task).randrange(20)]) for task in range(2000)]
     assert 0 < simulate(Scenario(results, receivers=3)).deadlocks < 30
 
 
-def test_turns_end_if_no_further_deadlock_follows():
+def test_staggering_ends_if_no_further_deadlock_follows():
     function = Function("slow insert", Style.QUEUEING, call_s=0, statement_s=0.01)
     results = [Result(task, function) for task in range(3000)]
     after_deadlock = run(results, [Fault(Trouble.DEADLOCK, at=1, lasts_s=0.01)])

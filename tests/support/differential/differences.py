@@ -1,4 +1,4 @@
-"""Where a handler differs from the application's own connection, and why. docs/reference/handlers.md has them too."""
+"""Where a handler differs from the application's own connection, and why. The manual has them too."""
 
 from fnmatch import fnmatchcase
 from importlib.metadata import version

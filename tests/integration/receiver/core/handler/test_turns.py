@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import Column, Integer, MetaData, Table, create_engine, text
 from sqlalchemy.event import listen
 from structlog.testing import capture_logs
 
@@ -318,6 +318,25 @@ async def listens(tx, event):
     await writes(tx, event)
 
 
+VISITS = Table("visits", MetaData(), Column("id", Integer, primary_key=True))
+
+
+async def inserts(tx, _):
+    await tx.connection.execute(VISITS.insert())
+
+
+async def takes_the_new_key(tx, _):
+    assert (await tx.connection.execute(VISITS.insert())).inserted_primary_key.id
+
+
+async def takes_the_last_id(tx, _):
+    assert (await tx.connection.execute(VISITS.insert())).lastrowid
+
+
+async def takes_the_last_id_of_text(tx, _):
+    assert (await tx.connection.execute(text("INSERT INTO visits VALUES ()"))).lastrowid
+
+
 async def writes_for_good(tx, event):
     await tx.execute("INSERT INTO lasting VALUES (:name)", {"name": event.event_id})
 
@@ -328,6 +347,7 @@ async def queues_for_good(tx, event):
 
 async def count_calls_beside_failures(receiver, function):
     """Return how often the function was called for each good result, while every fourth one fails."""
+    await receiver.sql("CREATE TABLE visits (id INT AUTO_INCREMENT PRIMARY KEY)")
     calls = Counter()
 
     async def handler(tx, event):
@@ -343,7 +363,10 @@ async def count_calls_beside_failures(receiver, function):
     return calls
 
 
-@pytest.mark.parametrize("function", [reads, adds_an_object, names_a_lock, listens])
+@pytest.mark.parametrize(
+    "function",
+    [reads, adds_an_object, names_a_lock, listens, takes_the_new_key, takes_the_last_id, takes_the_last_id_of_text],
+)
 async def test_no_call_is_repeated_for_a_neighbour(receiver, function):
     assert set((await count_calls_beside_failures(receiver, function)).values()) == {1}
 
@@ -360,8 +383,9 @@ async def test_a_write_that_no_rollback_undoes_is_not_repeated(receiver, monkeyp
         await receiver.sql("DROP TABLE lasting")
 
 
-async def test_calls_that_only_send_writes_share_a_transaction(receiver):
-    assert max((await count_calls_beside_failures(receiver, writes)).values()) > 1
+@pytest.mark.parametrize("function", [writes, inserts])
+async def test_calls_that_only_send_writes_share_a_transaction(receiver, function):
+    assert max((await count_calls_beside_failures(receiver, function)).values()) > 1
 
 
 async def test_a_batch_function_that_reads_keeps_its_batches(receiver):
