@@ -1,4 +1,4 @@
-"""Tests share their database's name, so a factory of sessions must not count as the application's in a later test."""
+"""Tests share their process and their database's name, so a later one must not see an earlier one's sessions."""
 
 import sys
 
@@ -6,6 +6,9 @@ import pytest
 
 
 @pytest.fixture(autouse=True)
-def forget_session_factories():
+def forget_session_factories(monkeypatch):
     if factories := sys.modules.get("receiver.core.handler.factories"):
         factories._factories.clear()
+        find = factories._application_classes
+        earlier = set(find(factories.Session))
+        monkeypatch.setattr(factories, "_application_classes", lambda base: set(find(base)) - earlier)

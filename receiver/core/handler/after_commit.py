@@ -1,4 +1,4 @@
-"""Makes the `after_commit` listeners of a joined session wait for the real COMMIT.
+"""Makes the `after_commit` listeners of an application's session in the event's transaction wait for the real COMMIT.
 
 Such a listener usually reads what other listeners have noted on the session, and the objects that these notes name. By
 the real COMMIT, a later commit or rollback may have replaced the notes, and the objects are expired and detached. So
@@ -28,11 +28,17 @@ _Values: TypeAlias = dict[Any, Any]
 class WaitingListeners:
     """Takes the place of a session's `after_commit` listeners until `restore`.
 
-    `clean_up` is called after they have run, in their context.
+    `on_commit` is called at once instead of them. `clean_up` is called after they have run, in their context.
     """
 
-    def __init__(self, session: Session, call: JoinedCall, clean_up: Callable[[], object]) -> None:
-        self._session, self._call, self._clean_up = session, call, clean_up
+    def __init__(
+        self,
+        session: Session,
+        call: JoinedCall,
+        clean_up: Callable[[], object] = lambda: None,
+        on_commit: Callable[[Session], object] = lambda _: None,
+    ) -> None:
+        self._session, self._call, self._clean_up, self._on_commit = session, call, clean_up, on_commit
         dispatch: Any = session.dispatch
         self._dispatch, self._listeners = dispatch, dispatch.after_commit.for_modify(dispatch)
         dispatch.after_commit = self
@@ -46,6 +52,7 @@ class WaitingListeners:
         return bool(self._listeners)
 
     def __call__(self, session: Session) -> None:
+        self._on_commit(session)
         if not self._listeners:
             return
         call = self._call

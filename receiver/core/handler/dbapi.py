@@ -28,6 +28,7 @@ from orbit.mysql.connection.application import UTC_ZONE
 from receiver.core.handler import effects, timestamps, values
 from receiver.core.handler.cursor import Cursor, class_like
 from receiver.core.handler.guard import WHY_NO_COMMIT, NotAllowed, Savepoint, StatementGuard
+from receiver.core.handler.mistakes import JOIN_INSTEAD
 from receiver.core.handler.pipeline import Outgoing
 from receiver.core.handler.queued import Queued
 from receiver.core.inbox.calls import NeedsSavepoint
@@ -282,7 +283,7 @@ class GuardedConnection(PoolProxiedConnection):
 
     def commit(self) -> None:
         if not self.is_reporting_outcome:
-            self.refuse(f"commit() is refused, because {WHY_NO_COMMIT}")
+            self.refuse(f"commit() is refused, because {WHY_NO_COMMIT}. {JOIN_INSTEAD}")
 
     def rollback(self) -> None:
         # A session calls this while it handles the error of a flush. Raising here would hide that error.

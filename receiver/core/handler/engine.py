@@ -16,7 +16,7 @@ from sqlalchemy.pool import NullPool
 from receiver.core.handler.dbapi import GuardedConnection
 from receiver.core.handler.errors import on_error
 from receiver.core.handler.guard import WHY_NO_COMMIT, NotAllowed
-from receiver.core.handler.mistakes import JOIN
+from receiver.core.handler.mistakes import JOIN_INSTEAD
 from receiver.core.handler.queued import OPTION, Queued
 from receiver.core.handler.transaction import OnlyAsync
 
@@ -32,7 +32,6 @@ _FLUSH_FIRST: Final = (
     "execute_later() cannot wait for the session's flush, which needs an answer, such as a new row's id:"
     " call `await session.flush()` first, or use execute()"
 )
-_JOIN: Final = f"For code that commits or rolls back by itself, use {JOIN}"
 
 _NOT_COPIED: Final = frozenset({"isolation_level", "compiled_cache"})
 
@@ -214,10 +213,10 @@ class _RefusesToEnd:
     sync_session = _only_async("sync_session")
 
     def commit(self) -> NoReturn:
-        self.dbapi.refuse(f"commit() is refused, because {WHY_NO_COMMIT}. {_JOIN}")
+        self.dbapi.refuse(f"commit() is refused, because {WHY_NO_COMMIT}. {JOIN_INSTEAD}")
 
     def rollback(self) -> NoReturn:
-        self.dbapi.refuse(f"rollback() is refused, because {WHY_NO_COMMIT}. {_JOIN}")
+        self.dbapi.refuse(f"rollback() is refused, because {WHY_NO_COMMIT}. {JOIN_INSTEAD}")
 
     def close(self) -> NoReturn:
         self.dbapi.close()  # always refuses

@@ -5,12 +5,15 @@ Code that relies on it would leave wrong rows in any other session.
 
 SQLAlchemy keeps no list of session factories. So importing this module finds those that exist, and notes later ones.
 That cannot wait for the first call, because `gc.freeze` hides objects from the search.
+
+A subclass of `Session` that no factory uses gets its engine only when it is called, so it may be for our database.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 from contextvars import Context
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final
@@ -40,7 +43,7 @@ _factories: Final[WeakSet[Any]] = WeakSet()
 
 
 async def find_missing_rule(session: Session, ours: Application) -> str | None:
-    """Name a listener or a method that a factory for our database has, but this session lacks. Safe to cancel."""
+    """Name a listener or a method of the application's sessions that this one lacks. Safe to cancel."""
     if await _find_rule(session, ours) is None:
         return None
     # A factory that the application has dropped must not count. Outside of the call, which would be blamed for the
@@ -55,7 +58,16 @@ async def _find_rule(session: Session, ours: Application) -> str | None:
             for engine in _engines_of(factory):
                 if await _may_be_ours(engine, ours):
                     return rule
-    return None
+    with_factory = {base for factory in list(_factories) for base in _session_class(factory).__mro__}
+    rules = (_rule_missing_from(session, each) for each in _application_classes(Session) if each not in with_factory)
+    return next(filter(None, rules), None)
+
+
+def _application_classes(base: type[Session]) -> Iterator[type[Session]]:
+    for subclass in base.__subclasses__():
+        if not (subclass.__module__.startswith(("sqlalchemy.", "receiver.")) or inspect.isabstract(subclass)):
+            yield subclass
+        yield from _application_classes(subclass)
 
 
 def _rule_missing_from(session: Session, other_class: type[Session]) -> str | None:

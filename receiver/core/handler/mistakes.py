@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 ACCEPT_VARIABLE: Final = "RECEIVER_ACCEPT_OUTSIDE_WRITES"
 JOIN: Final = "`with transaction.join(Session)`"
+JOIN_INSTEAD: Final = f"For code that commits or rolls back by itself, use {JOIN}"
 """The way out that messages name, for code that needs a session of the application's own."""
 
 _log: Final = get_logger("receiver.handler.mistakes")  # users' filters know this name

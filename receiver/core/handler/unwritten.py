@@ -10,6 +10,8 @@ Two kinds of session are also checked for what they have flushed:
 
 - A joined one must not be closed with rows if it has never committed any.
 - One that is bound to `transaction.connection` without a savepoint cannot undo its rows, although closing it should.
+
+The `after_commit` listeners of any session on that connection wait for the real COMMIT, as those of a joined one do.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.orm.attributes import instance_state
 from sqlalchemy.util import greenlet_spawn
 
+from receiver.core.handler.after_commit import WaitingListeners
 from receiver.core.handler.background_work import active_call
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.engine import is_handler_connection, is_handler_session
@@ -54,7 +57,7 @@ _CANNOT_UNDO: Final = (
     f"a session on transaction.connection is closed at {{line}}, and cannot undo its uncommitted rows: use {JOIN}"
 )
 _MISSING_RULE: Final = (
-    "your application's sessions for this database have {rule}, which transaction.session lacks and which can change"
+    "your application's sessions have {rule}, which transaction.session lacks and which can change"
     f" rows or queries: use {JOIN}"
 )
 
@@ -72,6 +75,7 @@ class OwnSessions:
         """The objects whose changes were dropped, each with the user's line."""
         self._merged: set[InstanceState[Any]] = set()
         self._without_savepoint: dict[Session, _Flushes] = {}
+        self._on_our_connection: dict[Session, WaitingListeners] = {}
         self._refusal: str | None = None
         self._uses_handlers_session = False
 
@@ -85,6 +89,9 @@ class OwnSessions:
         self._connections.clear()
         self._in_background.clear()
         self._without_savepoint.clear()
+        while self._on_our_connection:
+            _, listeners = self._on_our_connection.popitem()
+            listeners.restore()
         with suppress(ValueError):  # the garbage collector closes an abandoned call in another context
             _OWN_SESSIONS.reset(self._token)
 
@@ -97,11 +104,19 @@ class OwnSessions:
     def on_connect(self, session: Session, connection: Connection) -> None:
         # A handler may have taken its session only to listen for the COMMIT.
         self._uses_handlers_session |= is_handler_session(session) and self._call.has_given_session
+        if is_handler_connection(connection) and not is_handler_session(session):
+            self._call.dbapi.leave_batch()
+            if not isinstance(session.dispatch.after_commit, WaitingListeners):
+                self._on_our_connection[session] = WaitingListeners(session, self._call, on_commit=self._on_commit)
         if session in self._open:
             self._connections[session, connection.engine] = connection
             has_no_savepoint = is_handler_connection(connection) and not connection.in_nested_transaction()
             if has_no_savepoint and session not in self._without_savepoint:
                 self._without_savepoint[session] = _Flushes(session)
+
+    def _on_commit(self, session: Session) -> None:
+        if (flushes := self._without_savepoint.get(session)) is not None and not session.in_nested_transaction():
+            flushes.are_uncommitted, flushes.follow_a_commit = False, True
 
     def on_attach(self, session: Session, state: InstanceState[Any]) -> None:
         self._dropped.pop(state, None)
@@ -187,19 +202,14 @@ class OwnSessions:
 
 
 class _Flushes:
-    """Follows the flushes and commits of one session."""
+    """Whether a session has flushed since its last commit, and whether it has had a commit."""
 
     def __init__(self, session: Session) -> None:
         self.are_uncommitted = self.follow_a_commit = False
         event.listen(session, "after_flush", self._on_flush)
-        event.listen(session, "after_commit", self._on_commit)
 
     def _on_flush(self, *_: object) -> None:
         self.are_uncommitted = True
-
-    def _on_commit(self, session: Session) -> None:
-        if not session.in_nested_transaction():
-            self.are_uncommitted, self.follow_a_commit = False, True
 
 
 def _is_exempt(call: CallScope) -> bool:

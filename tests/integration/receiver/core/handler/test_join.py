@@ -334,8 +334,26 @@ async def test_the_handlers_session_cannot_bypass_the_applications_rules(receive
     assert await notes(receiver) == {"coupon (deleted)"}
 
 
+async def test_a_session_class_without_a_factory_has_rules_too(receiver, lane, engine):
+    class LibrarySession(Session):
+        def delete(self, instance):
+            instance.name += " (deleted)"
+
+    def delete(session):
+        session.delete(session.get_one(Note, "coupon"))
+
+    await receiver.sql("INSERT INTO notes VALUES ('coupon')")
+    with pytest.raises(HandlerFailed, match=r"delete\(\).*transaction\.join"):
+        await apply(lane, lambda transaction, _: delete(transaction.session))
+    await apply(lane, joined(lambda: LibrarySession(engine), lambda session: (delete(session), session.commit())))
+    assert await notes(receiver) == {"coupon (deleted)"}
+
+
 async def test_rules_that_change_none_of_our_rows_refuse_nothing(lane, engine, factory):
-    elsewhere = sessionmaker(sa.create_engine(engine.url.set(database="information_schema")))
+    class OtherSession(MarkingSession):
+        pass
+
+    elsewhere = sessionmaker(sa.create_engine(engine.url.set(database="information_schema")), class_=OtherSession)
     sa.event.listen(elsewhere, "before_flush", mark_deleted)
     sa.event.listen(factory, "after_commit", print)
     assert (await apply(lane, lambda transaction, _: write(transaction.session, "a"))).applied

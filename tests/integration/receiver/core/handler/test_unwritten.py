@@ -1,10 +1,11 @@
 """Changes that a handler leaves unwritten in a session of the application's own."""
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 from sqlalchemy import NullPool, create_engine
+from sqlalchemy.event import listen
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
@@ -117,6 +118,23 @@ async def test_a_session_on_our_connection_can_flush_or_commit(receiver, lane):
 
     await apply(lane, handler)
     assert await notes(receiver) == {"committed", "flushed"}
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_the_listeners_of_a_session_on_our_connection_wait_for_the_real_commit(lane, fails):
+    commits_before = []
+
+    def handler(transaction, _):
+        with Session(transaction.connection) as session:
+            listen(session, "after_commit", lambda _: commits_before.append(lane.tally.committed))
+            session.add(Note(name="posted"))
+            session.commit()
+        if fails:
+            raise LookupError
+
+    with pytest.raises(HandlerFailed) if fails else nullcontext():
+        await apply(lane, handler)
+    assert commits_before == ([] if fails else [1])
 
 
 async def test_no_alarm_without_a_loss(lane, engine, async_engine):
