@@ -91,7 +91,7 @@ def _check_unlent_use(call: CallScope, alias: str) -> None:
     if not is_django_set_up():  # Django looks at its connections while it loads the models, and cannot begin again
         return
     from orbit.mysql.errors import Kind, StatementFailed
-    from receiver.core.inbox.outcome import REGROUPED
+    from receiver.core.inbox.blameless import REGROUPED
     from receiver.django.session_settings import possible_aliases
 
     transaction = call.dbapi.transaction

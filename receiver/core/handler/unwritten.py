@@ -90,7 +90,7 @@ class OwnSessions:
         self._in_background.clear()
         self._without_savepoint.clear()
         while self._on_our_connection:
-            _, listeners = self._on_our_connection.popitem()
+            _session, listeners = self._on_our_connection.popitem()
             listeners.restore()
         with suppress(ValueError):  # the garbage collector closes an abandoned call in another context
             _OWN_SESSIONS.reset(self._token)

@@ -18,8 +18,9 @@ view_sql        the SQL of the task views, which have the latest state of each t
 body            the text of a stored event, whole or pruned
 queries         read-only queries for commands and the dashboard
 state           the receiver's key-value store, `receiver_state`
-locks           the rows in it that `transaction.lock` locks
+locks           the rows in it that calls lock: the turn, and the names of `transaction.lock`
 families        the rows in it that order the results of a task and its manual retries
+server_zone     the query for the server's time zone
 quarantine      the dead-letter table of refused events
 failures        the handler's exception for each of those
 fence           the timestamp that reveals a restore from a backup

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.checks.server import Problem
-from orbit.mysql.statement import Statement
 from receiver import features
+from receiver.core.records.server_zone import SERVER_ZONE
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.setup.startup import DatabaseRefused
 
@@ -18,14 +18,6 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
 
-# The name says little, as SYSTEM can be any zone. Each month is compared, because some zones equal UTC for a season.
-_MOMENTS: Final = " UNION ALL ".join(
-    f"SELECT UTC_TIMESTAMP() + INTERVAL {months} MONTH AS moment" for months in range(12)
-)
-_SERVER_ZONE: Final = Statement(
-    "SELECT @@GLOBAL.time_zone, MAX(CONVERT_TZ(moment, '+00:00', @@GLOBAL.time_zone) <> moment)"  # noqa: S608 - no input
-    f" FROM ({_MOMENTS}) AS moments"
-)
 _CHOICES: Final = (
     "add time_zone=DEFAULT to the DSN if your application uses the server's zone, or time_zone=%2B00:00 if it sets UTC"
 )
@@ -40,7 +32,7 @@ async def check_time_zone(lane: Lane, handler: object) -> None:
 async def _refuse_assumed_zone(transaction: Transaction) -> None:
     if not (await transaction.application()).is_zone_assumed:
         return
-    ((zone, differs),) = await transaction.fetch(_SERVER_ZONE)
+    ((zone, differs),) = await transaction.fetch(SERVER_ZONE)
     if differs:
         reason = f"the server's time_zone ({zone}) is not UTC all year"
         problem = Problem("time_zone in the DSN", "missing", "the zone of NOW() in your handler", reason, _CHOICES)

@@ -225,7 +225,7 @@ async def session_variables(transaction, _):
         {},
         {"sql_mode": "STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES"},
         {
-            "sql_mode": "ANSI_QUOTES,PIPES_AS_CONCAT",
+            "sql_mode": "ANSI_QUOTES,PIPES_AS_CONCAT,STRICT_TRANS_TABLES",
             "block_encryption_mode": "aes-256-ecb",
             "div_precision_increment": 8,
             "default_week_format": 3,
