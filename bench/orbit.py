@@ -55,10 +55,12 @@ class Orbit(System):
         return asyncio.run(work())
 
     def subscribe(self) -> str:
-        """Create a subscription to cancelled tasks that belongs to no receiver. Return its id."""
+        """Create a subscription to successes and cancellations that belongs to no receiver. Return its id."""
 
         async def create(client: OrbitClient) -> str:
-            request = CreateSubscription(queue_id=client.credentials.queue_id, event_types=[EventType.CANCELLED])
+            request = CreateSubscription(
+                queue_id=client.credentials.queue_id, event_types=[EventType.SUCCEEDED, EventType.CANCELLED]
+            )
             return (await client.create_subscription(new_id(), request)).subscription_id
 
         return self.call(create)

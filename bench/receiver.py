@@ -142,12 +142,12 @@ class Receiver:
     def gather(self, count: int) -> None:
         """Pause, and create a backlog of this number of events.
 
-        The platform creates one event for a cancelled task. MySQL copies it with new ids in the
+        The platform creates one event for a task that succeeds. MySQL copies it with new ids in the
         same text. This takes a second instead of a minute.
         """
         self.pause()
         self._producer.call("prepare", tasks=1, concurrency=1)
-        self._producer.call("cancel", concurrency=1)
+        self._producer.call("succeed")
         (made,) = self._orbit.sql(
             "SELECT event_id, task_id, delivery_no FROM deliveries JOIN events USING (event_id)"
             " WHERE subscription_id = %s ORDER BY delivery_no DESC LIMIT 1",

@@ -1,4 +1,4 @@
-"""Orbit's producer: an OrbitClient that submits tasks, and cancels them."""
+"""Orbit's producer: an OrbitClient that submits tasks, and cancels or runs them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ from bench.harness.agent import serve
 from bench.harness.work import side_by_side, timed
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_id
-from orbit.sdk import OrbitClient
+from orbit.sdk import OrbitClient, WorkerRunner
+
+
+async def _do_nothing(_payload: dict[str, Any]) -> bool:
+    return True
 
 
 async def main() -> None:
@@ -50,7 +54,18 @@ async def main() -> None:
                 await asyncio.sleep(pause_s)
             return begun
 
-        await serve(prepare=prepare, cancel=cancel, cancel_slowly=cancel_slowly)
+        async def succeed() -> dict[str, Any]:
+            """Run them all, with a worker that lasts only so long."""
+            runner = WorkerRunner()
+            runner.handler("nobody", version="v1", payload_version="v1")(_do_nothing)
+            running = asyncio.create_task(runner.run(client))
+            for task_id in submitted:
+                await client.task(task_id).result()
+            await runner.stop(5)
+            await running
+            return {}
+
+        await serve(prepare=prepare, cancel=cancel, cancel_slowly=cancel_slowly, succeed=succeed)
 
 
 if __name__ == "__main__":
