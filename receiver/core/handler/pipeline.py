@@ -212,6 +212,8 @@ class Pipeline:
         if waits:
             begin = Outgoing(transaction.set_row_lock_timeout(self.clock.next_wait_s), on_answer=self.clock.stop)
             end = Outgoing(transaction.set_row_lock_timeout(), on_answer=self.clock.start)
+            # OceanBase holds a text's answers back until its last statement has ended, so they would tell no time.
+            begin.must_go_alone = end.must_go_alone = transaction.is_oceanbase
             rest.extendleft(reversed([begin, *waits, end]))
         return rest
 
