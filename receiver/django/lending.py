@@ -124,10 +124,6 @@ class AtomicBlock:
         _ = self.wrapper
         bypass_query_caches(self.alias)  # cacheops decides on a read before it needs a compiler
 
-    def leave_batch(self) -> None:
-        if not self.call.dbapi.ended:
-            self.call.turn.leave_batch()
-
     async def send_tasks(self) -> None:
         """Run the `on_commit` functions that only send a task, as that of Celery's `delay_on_commit` does.
 
@@ -257,7 +253,7 @@ def _make_wrapper_class(original_class: type) -> type:
 
         def create_cursor(self, name: str | None = None) -> Any:
             if not self._has_made_cursor:
-                self._block.leave_batch()
+                self._block.call.dbapi.leave_batch()
                 self._has_made_cursor = True
                 # Django asks for this when it connects. Between two statements, the query would change ROW_COUNT().
                 _ = self.mysql_server_data
@@ -267,7 +263,7 @@ def _make_wrapper_class(original_class: type) -> type:
             """Do nothing, so that an async handler can enter the block on the event loop."""
 
         def on_commit(self, func: Any, robust: bool = False) -> None:
-            self._block.leave_batch()
+            self._block.call.dbapi.leave_batch()
             call = self._block.call
             if callable(func) and (iscoroutinefunction(inner := called(func)) or isinstance(inner, SyncToAsync)):
                 call.dbapi.refuse(_ASYNC_HOOK)

@@ -263,7 +263,7 @@ class GuardedConnection(PoolProxiedConnection):
         savepoints = []
         for statement in statements:
             code = self.guard.code_of(statement.sql)
-            if (savepoint := self.guard.check_code(statement.sql, code, OPEN_SAVEPOINTS.get())) is not None:
+            if (savepoint := self.guard.check(statement.sql, code, OPEN_SAVEPOINTS.get())) is not None:
                 savepoints.append(savepoint)
             statement.sql = self.guard.without_terminator(statement.sql)
             if (turn := self._turn) is not None and not _IS_OWN_QUERY.get():

@@ -103,20 +103,16 @@ class StatementGuard:
         self._variables: set[str] = set()
         self._has_named_locks = False
 
-    def check(self, sql: str, inside: Collection[Savepoint] = ()) -> Savepoint | None:
+    def code_of(self, sql: str) -> str:
+        """Raises NotAllowed."""
+        return self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).upper().strip().rstrip("; \t\r\n")
+
+    def check(self, sql: str, code: str, inside: Collection[Savepoint] = ()) -> Savepoint | None:
         """Raise NotAllowed unless `sql` is one statement that can neither end the transaction nor affect other events.
 
         `inside` are the savepoints that the sending asyncio task or thread has set, or has inherited from the one that
         started it. Return the new savepoint if the statement sets one.
         """
-        return self.check_code(sql, self.code_of(sql), inside)
-
-    def code_of(self, sql: str) -> str:
-        """Raises NotAllowed."""
-        return self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).upper().strip().rstrip("; \t\r\n")
-
-    def check_code(self, sql: str, code: str, inside: Collection[Savepoint]) -> Savepoint | None:
-        """Like `check`, for a caller that needs the code too."""
         if ";" in code:
             raise NotAllowed("a text has several statements: execute them one by one")
         if "FILE" in code and _INTO_FILE.search(code):

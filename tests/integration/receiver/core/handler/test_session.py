@@ -176,7 +176,7 @@ def test_the_guard_passes_no_text_that_mysql_splits(receiver, sql_mode):
         for _ in range(5000):
             guard, sql = StatementGuard(sql_mode), random_query(chance)
             try:
-                guard.check(sql)
+                guard.check(sql, guard.code_of(sql))
                 cursor.execute(guard.without_terminator(sql))
             except (NotAllowed, pymysql.Error):
                 continue
@@ -195,7 +195,7 @@ async def test_joined_statements_run_as_they_do_alone(receiver, sql_mode):
     def checked_query(value):
         while True:
             with suppress(NotAllowed):
-                guard.check(sql := random_query(chance, value))
+                guard.check(sql := random_query(chance, value), guard.code_of(sql))
                 return guard.without_terminator(sql)
 
     async def rows_or_errno(pipeline, *queries):

@@ -5,6 +5,10 @@ import pytest
 from receiver.core.handler.guard import NotAllowed, StatementGuard, is_write
 
 
+def check(guard, sql, inside=()):
+    return guard.check(sql, guard.code_of(sql), inside)
+
+
 @pytest.mark.parametrize(
     "sql",
     [
@@ -15,7 +19,7 @@ from receiver.core.handler.guard import NotAllowed, StatementGuard, is_write
     ],
 )
 def test_a_statement_that_cannot_commit_passes(sql):
-    assert StatementGuard("").check(sql) is None
+    assert check(StatementGuard(""), sql) is None
 
 
 @pytest.mark.parametrize(
@@ -35,39 +39,39 @@ def test_a_statement_that_cannot_commit_passes(sql):
 )
 def test_any_other_is_refused_with_its_reason(sql, reason):
     with pytest.raises(NotAllowed, match=reason):
-        StatementGuard("").check(sql)
+        check(StatementGuard(""), sql)
 
 
 def test_the_sql_mode_decides_where_a_string_ends():
     sql = r"SELECT '\'; COMMIT -- '"
-    assert StatementGuard("").check(sql) is None
+    assert check(StatementGuard(""), sql) is None
     with pytest.raises(NotAllowed, match="several statements"):
-        StatementGuard("NO_BACKSLASH_ESCAPES").check(sql)
+        check(StatementGuard("NO_BACKSLASH_ESCAPES"), sql)
 
 
 def test_a_savepoint_undoes_only_writes_from_inside_it():
     guard = StatementGuard("")
-    savepoint = guard.check("SAVEPOINT a")
-    guard.check("DELETE FROM orders", [savepoint])
-    guard.check("ROLLBACK TO a")
-    guard.check("DELETE FROM orders")
+    savepoint = check(guard, "SAVEPOINT a")
+    check(guard, "DELETE FROM orders", [savepoint])
+    check(guard, "ROLLBACK TO a")
+    check(guard, "DELETE FROM orders")
     with pytest.raises(NotAllowed, match="another task"):
-        guard.check("ROLLBACK TO a")
+        check(guard, "ROLLBACK TO a")
     assert savepoint.rollbacks == 1
 
 
 def test_a_released_savepoint_is_gone():
     guard = StatementGuard("")
-    savepoint = guard.check("SAVEPOINT a")
-    guard.check("RELEASE SAVEPOINT a")
+    savepoint = check(guard, "SAVEPOINT a")
+    check(guard, "RELEASE SAVEPOINT a")
     with pytest.raises(NotAllowed, match="was not set"):
-        guard.check("ROLLBACK TO a")
+        check(guard, "ROLLBACK TO a")
     assert savepoint.rollbacks == 0
 
 
 def test_variables_and_locks_are_reset():
     guard = StatementGuard("")
-    guard.check("SELECT @b := GET_LOCK('a@b', 0), @`a a`, @@time_zone")
+    check(guard, "SELECT @b := GET_LOCK('a@b', 0), @`a a`, @@time_zone")
     assert guard.reset_statements() == ["DO RELEASE_ALL_LOCKS()", "SET @`a a` = NULL, @b = NULL"]
 
 
