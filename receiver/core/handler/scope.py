@@ -34,6 +34,7 @@ from receiver.core.handler.engine import create_connection, create_engine, creat
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.joining import Join, JoinBlock
 from receiver.core.handler.origin import Origin
+from receiver.core.handler.plain_text import try_to_queue
 from receiver.core.handler.queued import Owner, Queued
 from receiver.core.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.core.handler.threads import HandlerThread
@@ -185,7 +186,11 @@ class CallScope:
         try:
             if sessions := self._sessions:
                 self._autoflush.flush_without_waiting(sessions, queued)
-            queue_statement(self._connection, statement, parameters, queued, must_match=must_match)
+            # Without a connection, nobody listens to its statements.
+            if "_connection" in vars(self) or not try_to_queue(
+                self.dbapi, self.engine.dialect, statement, parameters, queued
+            ):
+                queue_statement(self._connection, statement, parameters, queued, must_match=must_match)
         except Exception as error:
             if isinstance(getattr(error, "orig", error), MissingGreenlet):
                 self.dbapi.refuse(

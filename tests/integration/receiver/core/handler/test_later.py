@@ -219,6 +219,28 @@ async def test_errors_are_those_of_execute(receiver, lane, kind):
     assert await receiver.sql("SELECT SUM(n) AS n FROM things") == [{"n": 0}]
 
 
+@pytest.mark.parametrize("parameters", [{"name": float("nan")}, {"name": ["a"]}, {"name": "\ud800"}, {"other": "a"}])
+async def test_a_value_that_cannot_be_sent_fails_as_in_execute(lane, parameters):
+    async def failure_of(method):
+        async def handler(tx, event):
+            if event == SECOND:
+                await answer(getattr(tx, method)(ADD, parameters))
+
+        failure = await Batch(lane, handler).failure()
+        return failure.reason, type(failure.error)
+
+    assert await failure_of("execute_later") == await failure_of("execute")
+
+
+async def test_a_queued_text_keeps_its_signs_and_can_repeat_a_parameter(receiver, lane):
+    async def handler(tx, _):
+        tx.execute_later(r"INSERT INTO notes SET name = CONCAT(:a, '%s\:b', :b, :a)", {"b": "%", "a": "'", "c": 1})
+        tx.execute_later("INSERT INTO notes SET name = '100%'")
+
+    await apply(lane, handler)
+    assert await notes(receiver) == {"'%s:b%'", "100%"}
+
+
 @pytest.mark.oceanbase
 async def test_a_later_call_cannot_catch_the_error(receiver, lane, kind):
     caught = []
