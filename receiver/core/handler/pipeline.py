@@ -148,6 +148,9 @@ class Pipeline:
         if self._stopped_at is not None and self._error is not None:
             raise self._stopped_at.owner.to_failure(self._error) from None
 
+    def note_shared_turn(self) -> None:
+        self.turn_mode, self.has_turn = locks.TurnMode.SHARED, True
+
     def run_alone(self) -> None:
         self.turn_mode = self.turn_mode or locks.TurnMode.EXCLUSIVE
 

@@ -20,11 +20,12 @@ from receiver.core.inbox.blameless import NO_TURN, REGROUPED, Blameless
 from receiver.core.inbox.call_clock import LONGEST_WAIT_S, CallClock
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.witness import Witness
+from receiver.core.records import locks
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.transaction import BoundStatement, Transaction
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.events.event import Event
     from receiver.core.inbox.habit import Habit
 
@@ -104,6 +105,9 @@ class Statements(Protocol):
     def suspects(self) -> Sequence[Event]:
         """The events whose queued statement has failed, or was interrupted."""
 
+    def note_shared_turn(self) -> None:
+        """Note that the transaction has already locked the turn that way."""
+
     def run_alone(self) -> None:
         """Have the turn locked exclusively, whatever the calls do."""
 
@@ -177,7 +181,8 @@ class HandlerCalls:
     statement that it had queued.
 
     A wait for the turn, of up to `patience_s`, moves the deadline. With `waits_first`, the handler is only called once
-    the transaction has the turn for itself.
+    the transaction has the turn for itself. With `shares_first`, the transaction tries to share the turn when it opens.
+    That is cheaper than a wait, but also covers what the calls do before their statements.
     """
 
     def __init__(
@@ -189,12 +194,15 @@ class HandlerCalls:
         short_s: Callable[[Event], float] | None = None,
         patience_s: float = LONGEST_WAIT_S,
         waits_first: bool = False,
+        shares_first: bool = False,
     ) -> None:
         self._on_result = on_result
         self._deadline = deadline
         self._limit_s = BATCH_LIMIT_S if batched else math.inf
         self._short_s = short_s
         self.waits_first = waits_first
+        self._shares_first = shares_first
+        self._has_shared_turn = False
         self._clock = CallClock(patience_s)
         self._now = self._clock.now
         self._created_at = self._now()
@@ -307,6 +315,15 @@ class HandlerCalls:
     async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:
         return self._session is None or await self._session.kill_if_abandoned(lane)
 
+    def opening(self, transaction: Transaction) -> list[BoundStatement]:
+        """Return the queries that go with the transaction's first statements. Pass their answers to `note_opening`."""
+        if not self._shares_first or self._must_run_alone or transaction.is_oceanbase:
+            return []
+        return [(locks.SHARE_IF_FREE, {"name": locks.turn_row(self._receiver_name)})]
+
+    def note_opening(self, answers: Sequence[Answer]) -> None:
+        self._has_shared_turn = any(answer.rows for answer in answers)
+
     def declare_batch(self) -> None:
         """Say that `handle` will be called again in this transaction, for events that could have their own."""
         self._is_batch = True
@@ -326,7 +343,9 @@ class HandlerCalls:
         self._is_batch |= self._are_separable(events_by_call)
         statements.clock, statements.receiver_name = self._clock, self._receiver_name
         statements.is_batch = self._is_batch
-        if self._must_run_alone or self.waits_first:
+        if self._has_shared_turn:
+            statements.note_shared_turn()
+        elif self._must_run_alone or self.waits_first:
             statements.run_alone()
         # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
         end = min(self._deadline - COMMIT_RESERVE_S, self._now() + self._limit_s - self.took_s)

@@ -171,6 +171,10 @@ class InboxQueue:
     def _may_cut_short(self, entry: Entry) -> bool:
         return not entry.low_priority and self._habit_of(entry) is Habit.SHARES
 
+    def _is_quick_writer(self, entry: Entry) -> bool:
+        is_quick = entry.function is None or self._sizer.is_quick(entry.event)
+        return is_quick and self._habit_of(entry) is Habit.SHARES
+
     def knows_task_type(self, event: Event) -> bool:
         return unknown_type_failure(self._store.on_result, event) is None
 
@@ -279,6 +283,7 @@ class InboxQueue:
             batched=len(batch) > 1,
             short_s=short_s,
             patience_s=min(entry.start_by for entry in batch) - now,
+            shares_first=all(map(self._is_quick_writer, batch)),
             waits_first=now < self._crowded_until and self._habit_of(batch[0]) >= Habit.ALONE,
         )
 

@@ -156,6 +156,10 @@ class BatchSizer:
         """Whether the latest transaction with such an event has queued all its statements."""
         return self._cost_of(event).only_queues
 
+    def is_quick(self, event: Event) -> bool:
+        """Whether the latest call for such an event took less than a batch may hold its locks."""
+        return 0 < self._cost_of(event).each_s < HOLD_TARGET_S
+
     def short_try_s(self, event: Event) -> float:
         """Return the time after which the call for an event is unusually long."""
         cost = self._cost_of(event)

@@ -262,18 +262,23 @@ class Store:
         for_handler = [event for event in events if event.task_id not in succeeded_tasks]
         related = [] if calls is None else [event for event in events if may_have_relatives(event)]
         ranking = self._rank_in_families(related, earlier_names, succeeded_tasks)
+        has_calls = calls is not None and any(function_of(self.on_result, event) for event in for_handler)
+        turn = calls.opening(transaction) if calls is not None and has_calls else []
         # `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
         answers = await transaction.together(
             *((write, {}) for write in writes),
             *ranking,
             *checks,
+            *turn,
             report_duplicate=not reads_views,
-            then_application=calls is not None and any(function_of(self.on_result, event) for event in for_handler),
+            then_application=has_calls,
         )
+        of_turn = [answers.pop() for _ in turn]
         if refused := self._admit.judge(answers[len(writes) + len(ranking) :], events):
             raise _Conflicts(refused)
 
         if calls is not None:
+            calls.note_opening(of_turn)
             highest = dict(answers[len(writes) + len(ranking) - 1].rows) if ranking else {}
             outdated = self._find_outdated(related, earlier_names, highest)
             await self._call_handler(calls, transaction, for_handler, outdated)

@@ -11,6 +11,8 @@ import zlib
 from enum import Enum, auto
 from typing import Final
 
+from orbit.mysql.statement import Statement
+
 ROWS: Final = 1024
 """Names that share a row wait for each other. More rows would slow down older releases, which scan the whole table."""
 
@@ -21,6 +23,12 @@ _ROW: Final = (
 _EXCLUSIVELY: Final = f"INSERT {_ROW} ON DUPLICATE KEY UPDATE name = name"
 _SHARED: Final = f"INSERT IGNORE {_ROW}"
 
+
+SHARE_IF_FREE: Final = Statement(
+    "SELECT 1 FROM receiver_state WHERE consumer_name = '' AND queue_id = '' AND name = %s FOR SHARE SKIP LOCKED",
+    ("name",),
+)
+"""It never waits. It finds no row if a call has the row exclusively, or is waiting for that."""
 
 NEEDS_TABLE: Final = (
     "a handler needs the table receiver_state: run `receiver migrate`, and grant SELECT, INSERT and UPDATE on it"

@@ -81,6 +81,9 @@ class Lanes:
 
 
 class Transaction:
+    is_oceanbase = True
+    """The model has no shared locks either."""
+
     def __init__(self, session, writes):
         self.session = session
         self.connection_id = session.id

@@ -225,6 +225,18 @@ async def test_other_calls_run_side_by_side(receiver, first, second):
     await holding
 
 
+@pytest.mark.older_mysql
+async def test_writers_do_not_overtake_a_call_that_waits_to_read(receiver):
+    holder = Holder(receiver, writes, reads)
+    holding = await holder.hold(writes)
+    reading = holder.store(reads)
+    await receiver.until_waiting(1)
+    writing = holder.store(writes)
+    await receiver.until_waiting(2)
+    holder.release.set()
+    await asyncio.gather(holding, reading, writing)
+
+
 @pytest.mark.with_features
 async def test_our_own_queries_are_no_reads(receiver):
     from receiver import outbox
