@@ -91,6 +91,8 @@ class Settings:
     url: str
     credentials: Credentials
     embedded: bool = False
+    inbox_only: bool = False
+    """Whether the account has only the two tables of `schema.sql`. The start decides that; see `setup.tables`."""
 
     @property
     def scope(self) -> dict[str, str]:

@@ -11,6 +11,7 @@ receiver names. A *page* of a scan has at most `$most` rows, which follow the id
 schema          all tables as SQLAlchemy Core
 migrate         brings the tables to this version, with the files in `migrations/`
 dialect         how the tables differ on OceanBase
+catalog         which tables and privileges the account has
 privileges      whether the account can use a table
 access          helpers that build statements, read and page through rows, and retry
 event_sql       the SQL of the inbox, which has a row for each stored result event

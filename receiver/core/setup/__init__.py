@@ -6,7 +6,8 @@ binding        ties the subscription to one receiver name and one database
 names          remembers the receiver's earlier names
 last_handler   remembers its handler, to find one that runs under two names or was left out
 senders        decides which receivers may submit the outbox's tasks
-startup        checks the server's settings and the tables
+tables         checks the tables' version and the account's privileges, at the start of every command
+startup        checks the server's settings and the tables' structure
 time_zone      refuses a handler whose time zone would be a guess
 probe          tests that the database can store and commit events
 admission      repeats the checks whose answers can change while a receiver runs

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
 
+INIT_ADVICE: Final = "run: receiver init"
 MIGRATE_ADVICE: Final = "run: receiver migrate"
 
 USE_INNODB: Final = "if your function writes to them, run: ALTER TABLE ... ENGINE = InnoDB"
@@ -68,7 +69,7 @@ def is_other_collation(problem: Problem) -> bool:
 async def check_at_start(lane: Lane) -> None:
     """Raise DatabaseRefused if the server or the tables are not as intended, or NotCommitted if it does not answer."""
     # Only this check advises `init`, because a table that goes missing later may be about to come back from a dump.
-    settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_TIMEOUT_S)
+    settings, tables = await lane.read(lambda tx: check_database(tx, INIT_ADVICE), budget_s=CALL_TIMEOUT_S)
     # A `breaking` difference would store events wrongly. An `unwelcome` one, an added foreign key, would not,
     # but should be corrected.
     if refused := [*settings, *tables.breaking, *tables.unwelcome]:

@@ -1,0 +1,91 @@
+"""The check with which every command starts: are all tables there, in this release's version, and may we use them?
+
+After it, code simply reads its tables, and an error is an error. There is one exception, which is decided here too.
+An account that sees only the two tables of `schema.sql` can store results without a handler; see `Settings.inbox_only`.
+
+Tables that a later release has added are not looked at, so its schema passes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from orbit.mysql.checks.tables import judge_shape
+from orbit.mysql.lane import Lane
+from receiver.core.records.catalog import read_account, read_visible_tables
+from receiver.core.records.migrate import STEPS
+from receiver.core.records.schema import SHAPES, metadata
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.setup import StartRefused
+from receiver.core.setup.startup import INIT_ADVICE, DatabaseRefused
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from sqlalchemy import Table
+
+    from orbit.mysql.dsn import DSN
+    from orbit.mysql.pool import LanePool
+    from receiver.core.records.catalog import Account, VisibleTable
+    from receiver.core.settings import Settings
+
+ALL_TABLES: Final = tuple(metadata.tables.values())
+"""What a receiver that stores results writes. Its handler can use any feature, and that only shows in a call."""
+INBOX_ONLY_EFFECT: Final = (
+    "the account sees only the two tables of schema.sql, so refused results are only logged, no outbox is relayed, and"
+    " neither a restore nor a second database is noticed"
+)
+INBOX_ONLY_ADVICE: Final = "for these, run `receiver migrate`, and grant SELECT, INSERT and UPDATE on all tables"
+
+_READING: Final = ("SELECT",)
+_WRITING: Final = ("SELECT", "INSERT", "UPDATE")
+
+S = TypeVar("S", bound="Settings")
+
+
+async def check_tables(lane: Lane | LanePool, *, writes: Collection[Table] = (), inbox_suffices: bool = False) -> bool:
+    """Refuse unless the account can read all tables, and write those in `writes`. Return whether it is `inbox_only`.
+
+    That mode is only accepted with `inbox_suffices`. Raises StartRefused, DatabaseRefused if not even the inbox is
+    there, and NotCommitted. Safe to cancel.
+    """
+    visible = await lane.read(read_visible_tables, budget_s=CALL_TIMEOUT_S)
+    if absent := {name: shape for name, shape in SHAPES.items() if name not in visible}:
+        raise DatabaseRefused(judge_shape(absent, {}, INIT_ADVICE).breaking)
+    if inbox_suffices and visible.keys() == SHAPES.keys():
+        return True
+    account = await lane.read(read_account, budget_s=CALL_TIMEOUT_S)
+    if refusal := find_refusal(visible, {table.name for table in writes}, account):
+        raise StartRefused(refusal)
+    return False
+
+
+async def check_tables_of(dsn: DSN, *, writes: Collection[Table] = (), inbox_suffices: bool = False) -> bool:
+    """Call `check_tables` on a connection of its own."""
+    async with Lane(dsn, name="receiver-tables") as lane:
+        return await check_tables(lane, writes=writes, inbox_suffices=inbox_suffices)
+
+
+async def with_mode(settings: S, *, writes: Collection[Table] = ()) -> S:
+    """Check the tables for a command that also works with only two. Return the settings with `inbox_only` decided."""
+    has_handler = getattr(settings, "handler", None) is not None
+    inbox_only = await check_tables_of(settings.dsn, writes=writes, inbox_suffices=not has_handler)
+    return replace(settings, inbox_only=inbox_only)
+
+
+def find_refusal(visible: Mapping[str, VisibleTable], writes: Collection[str], account: Account) -> str | None:
+    """Return what is missing, and what to do about it, or None. No I/O."""
+    grant = account.grant(", ".join(_WRITING if writes else _READING))
+    if missing := [(step.version, name) for step in STEPS for name in step.shapes if name not in visible]:
+        version, name = missing[0]
+        return (
+            f"this release needs version {STEPS[-1].version} of the receiver's tables, but the account only sees version"
+            f" {version - 1}, which lacks {name}. If a backup is being restored, wait until that is over. If the table"
+            f" exists, have an administrator run `{grant}`. Otherwise, run: receiver migrate"
+        )
+    for name, table in visible.items():
+        needed = _WRITING if name in writes else _READING
+        if lacking := [privilege for privilege in needed if privilege not in table.privileges]:
+            return f"the account lacks {', '.join(lacking)} on {name}; as an administrator, run: {grant}"
+    return None
