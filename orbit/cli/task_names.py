@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from orbit.cli.pages import PAGE
 from orbit.protocol.celery import PAYLOAD_VERSION, call_in, is_hashed
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
+from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import HTTPError
 from orbit.terminal.lines import word
@@ -48,7 +48,7 @@ class TaskNames:
         try:
             task = await client.get_task(task_id)
         except HTTPError as error:
-            if error.status == HTTPStatus.NOT_FOUND:  # retention has just removed it
+            if error.code == ErrorCode.NOT_FOUND:  # retention has just removed it
                 return
             raise
         name = call_in(bytes(task.payload).decode()).name

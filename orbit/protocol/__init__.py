@@ -10,6 +10,7 @@ errors, limits        the error codes and exceptions, and all limits
 result, trace         the canonical text of a result, and the trace context of a task
 backoff, retry        the pause before the next connection, and that before a task's next attempt
 marker                the beginning of a result that leaves work for the receiver
+version               this release, and whether a node is too old for it
 schemas               the published JSON Schemas
 celery                what pages and commands read in the tasks of Celery
 celery_names          the names that the tasks of Celery and `django.tasks` have in Orbit

@@ -24,6 +24,7 @@ session/              what both WebSocket protocols share
 http/                 URLs, credentials and HTTP connections
 usercode/             what users' functions may be, return and raise
 greenlets             runs event loops under gevent
+version               refuses a node of an earlier release
 errors                all exceptions
 testing/              tools to test task functions and workers
 """
@@ -122,6 +123,7 @@ if TYPE_CHECKING:
         InvalidRequest,
         InvalidResponse,
         NoAnswer,
+        NodeTooOld,
         NotSent,
         OrbitError,
         ProtocolMismatch,
@@ -210,7 +212,7 @@ else:
             "orbit.sdk.client": "OrbitClient new_operation_key",
             "orbit.sdk.errors": (
                 "Disconnected DuplicateMessage HTTPError InvalidConfiguration InvalidRequest InvalidResponse NoAnswer"
-                " NotSent OrbitError ProtocolMismatch ProxyError Refused SessionRefused TaskNotSucceeded"
+                " NodeTooOld NotSent OrbitError ProtocolMismatch ProxyError Refused SessionRefused TaskNotSucceeded"
                 " TransportError Unavailable UnexpectedResult WorkerBackpressure WorkerBusy WorkerClosed"
                 " WorkerDisconnected WorkerError WorkerProtocolError WorkerTimeout WrongQueue SubscriptionClosed"
             ),
@@ -295,6 +297,7 @@ __all__ = [
     "Lease",
     "Limits",
     "NoAnswer",
+    "NodeTooOld",
     "NotSent",
     "Occurrence",
     "Operation",

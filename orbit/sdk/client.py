@@ -324,7 +324,7 @@ class OrbitClient(ScheduleMethods):
             )
 
     async def get_permissions(self) -> Permissions:
-        """Return the permissions of the credential. Safe to repeat."""
+        """Return the permissions of the credential, and the node's release. Safe to repeat."""
         return await self._http.call("GET", "/v1/permissions", Permissions)
 
     async def list_queues(self) -> QueuePage:
@@ -525,7 +525,8 @@ class OrbitClient(ScheduleMethods):
 
         Raises HTTPError if the upgrade is refused, WorkerError if the hello is refused, WorkerProtocolError if the
         other side does not support `pulse.worker.v1`, TransportError if there is no connection, WorkerDisconnected or
-        WorkerTimeout if it ends before the welcome, and InvalidRequest for an invalid registration.
+        WorkerTimeout if it ends before the welcome, NodeTooOld if the node has an earlier release than this program,
+        and InvalidRequest for an invalid registration.
         """
         return await WorkerConnection.dial(self.open_channel, registration, self.limits)
 

@@ -17,6 +17,7 @@
     │       └── WorkerTimeout       ... because an operation had no answer in time (also a TimeoutError)
     ├── ProtocolMismatch       the other side does not support the subprotocol
     │   └── WorkerProtocolError     ... or violated it on a worker's connection
+    ├── NodeTooOld             the node has an earlier release than this program
     ├── NotSent                a request was not sent; the connection is still usable
     │   ├── DuplicateMessage        ... because its message id is already in flight
     │   └── WorkerBusy              ... because too many requests of this worker are in flight
@@ -196,7 +197,10 @@ class InvalidResponse(TransportError):
 
 
 class ProxyError(InvalidResponse, HTTPError):
-    """An unsuccessful status without Orbit's error body, such as a proxy's 503. It is always temporary."""
+    """An unsuccessful status without Orbit's error body, such as a proxy's 503. It is always temporary.
+
+    Its `status` says nothing about the request. To recognise a refusal by Orbit, compare `code`, which is None here.
+    """
 
     status: int
     code = None
@@ -224,6 +228,13 @@ class NoAnswer(Disconnected):
 
 class ProtocolMismatch(OrbitError):
     """The other side selected the subprotocol, but did not answer the hello correctly."""
+
+
+class NodeTooOld(OrbitError):
+    """The node has an earlier release than this program. The message names both, and says what to do.
+
+    A consumer or a runner only raises this at its start. Once it has had a session, it waits for a newer node.
+    """
 
 
 class NotSent(OrbitError):

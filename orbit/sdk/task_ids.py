@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.protocol.celery import spellings_of
-from orbit.protocol.errors import InvalidValue
+from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.json.typed import typed_id
 from orbit.sdk.errors import HTTPError
 
@@ -36,14 +35,10 @@ def has_orbit_form(typed: str) -> bool:
 
 
 async def history_of(client: OrbitClient, celery_id: str) -> CeleryHistory | None:
-    """Return None if no task has this id, or if the node is too old to tell. Raises OrbitError. Safe to cancel."""
-    try:
-        for spelling in spellings_of(celery_id):
-            if (history := await client.get_celery_history(spelling)).tasks:
-                return history
-    except HTTPError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
+    """Return None if no task has this id. Raises OrbitError. Safe to cancel."""
+    for spelling in spellings_of(celery_id):
+        if (history := await client.get_celery_history(spelling)).tasks:
+            return history
     return None
 
 
@@ -53,9 +48,9 @@ async def find_task(client: OrbitClient, typed: str) -> NamedTask | None:
         try:
             await client.get_task(task_id)
         except HTTPError as error:
-            if error.status == HTTPStatus.FORBIDDEN:  # a credential can change tasks that it may not read
+            if error.code == ErrorCode.PERMISSION_DENIED:  # a credential can change tasks that it may not read
                 return NamedTask(task_id)
-            if error.status != HTTPStatus.NOT_FOUND:
+            if error.code != ErrorCode.NOT_FOUND:
                 raise
         else:
             return NamedTask(task_id)

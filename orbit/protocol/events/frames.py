@@ -31,6 +31,7 @@ from orbit.protocol.json.members import read_flag, read_list, read_object
 from orbit.protocol.json.strict import as_int
 from orbit.protocol.json.values import COUNT_MAX, format_time, parse_counter, parse_id, parse_time
 from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabulary
+from orbit.protocol.version import parse_version
 
 SUBPROTOCOL: Final = "pulse.events.v1"
 PATH: Final = "/v1/events"
@@ -97,9 +98,8 @@ class Hello:
 class Welcome:
     """The state of the session: the answer to the hello (without a confirmed capacity) and to every capacity.
 
-    `renewable_s` is the longest time for which one lease can last with all its renewals. Without it, Orbit is
-    too old for `event.renew`, and would end the connection. Without `sets`, it is too old for sets, and without
-    `delays` for a release with a delay.
+    `version` is the node's release. `renewable_s` is the longest time for which one lease can last with all its
+    renewals. `sets` says that the node knows sets, and `delays` that it knows releases with a delay.
     """
 
     subscription_id: str
@@ -110,12 +110,13 @@ class Welcome:
     renewable_s: int | None = None
     sets: bool = False
     delays: bool = False
+    version: str | None = None
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
         """Read an untrusted body; raises InvalidValue."""
         required = frozenset({"subscription_id", "queue_id", "server_time", "capacity"})
-        optional = frozenset({"sequence", "renewable_s", "sets", "delays"})
+        optional = frozenset({"sequence", "renewable_s", "sets", "delays", "version"})
         members = read_object(body, path, required, optional, lenient=lenient)
         renewable_s = None
         if "renewable_s" in members:
@@ -130,6 +131,7 @@ class Welcome:
             renewable_s=renewable_s,
             sets=read_flag(members.get("sets", False), f"{path}.sets"),
             delays=read_flag(members.get("delays", False), f"{path}.delays"),
+            version=parse_version(members["version"], f"{path}.version") if "version" in members else None,
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -148,6 +150,8 @@ class Welcome:
             body["sets"] = True
         if self.delays:
             body["delays"] = True
+        if self.version is not None:
+            body["version"] = self.version
         return body
 
 

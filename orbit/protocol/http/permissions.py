@@ -26,9 +26,11 @@ class Permission(StrEnum):
 
 
 class Permissions(Struct, frozen=True, kw_only=True):
-    """GET /v1/permissions: those of the credential that asks, in alphabetical order."""
+    """GET /v1/permissions: those of the credential that asks, in alphabetical order, and the node's release."""
 
     permissions: list[str]
+    version: str | None = None
+    """Nodes up to 0.13.0 send none."""
 
 
 GRANTED_BY: Final = MappingProxyType(

@@ -29,6 +29,7 @@ from orbit.protocol.json.strict import as_int
 from orbit.protocol.json.values import Secret, format_time, parse_counter, parse_id, parse_name, parse_time
 from orbit.protocol.limits import TEXT_NAME_MAX
 from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabulary
+from orbit.protocol.version import parse_version
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Operation
 from orbit.protocol.worker.next_task import ResultWithNext
@@ -139,8 +140,8 @@ class Welcome:
     """The state of the session: the answer to the hello and to every capacity.
 
     `revision` counts the sessions of the instance. A newer session ends the older one. `sequence` is absent before the
-    first capacity of the session. `drain` stays the same after a reconnect. `retry_after` is true if the node accepts
-    `Finish.retry_after_ms`; older nodes refuse a report that has it. `start_next` and `may_wait` say the same of those
+    first capacity of the session. `drain` stays the same after a reconnect. `version` is the node's release.
+    `retry_after` is true if the node accepts `Finish.retry_after_ms`. `start_next` and `may_wait` say the same of those
     members, `groups` and `description` of those of `Capacity`, and `submit` of task.submit and task.recall.
     """
 
@@ -158,6 +159,7 @@ class Welcome:
     description: bool = False
     may_wait: bool = False
     submit: bool = False
+    version: str | None = None
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -165,7 +167,7 @@ class Welcome:
         required = frozenset(
             {"instance_id", "queue_id", "revision", "session_until", "server_time", "capacity", "drain"}
         )
-        members = read_object(body, path, required, frozenset({"sequence", *_FEATURES}), lenient=lenient)
+        members = read_object(body, path, required, frozenset({"sequence", "version", *_FEATURES}), lenient=lenient)
         sequence = members.get("sequence")
         return cls(
             instance_id=parse_id(members["instance_id"], f"{path}.instance_id"),
@@ -176,6 +178,7 @@ class Welcome:
             capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
             drain=read_flag(members["drain"], f"{path}.drain"),
             sequence=parse_counter(sequence, f"{path}.sequence") if "sequence" in members else None,
+            version=parse_version(members["version"], f"{path}.version") if "version" in members else None,
             **{name: read_flag(members.get(name, False), f"{path}.{name}") for name in _FEATURES},
         )
 
@@ -192,6 +195,8 @@ class Welcome:
         }
         if self.sequence is not None:
             body["sequence"] = str(self.sequence)
+        if self.version is not None:
+            body["version"] = self.version
         return body | {name: True for name in _FEATURES if getattr(self, name)}
 
 

@@ -29,6 +29,7 @@ from orbit.protocol.session.machine import Push
 from orbit.runtime import lease_clock
 from orbit.sdk.session.channel import Channel
 from orbit.sdk.session.conversation import Conversation
+from orbit.sdk.version import check_version
 
 RENEWED_AFTER_SHARE: Final = 1 / 3
 """A lease is renewed after this share of its time."""
@@ -71,8 +72,9 @@ class EventConnection:
         await self._conversation.close()
 
     async def hello(self, hello: Hello) -> Welcome:
-        """Open the session."""
+        """Open the session. Raises NodeTooOld."""
         welcome: Welcome = await self._conversation.hello(hello)
+        check_version(welcome.version)
         self.sets, self._delays = welcome.sets, welcome.delays
         return welcome
 

@@ -194,7 +194,8 @@ class EventConsumer:
 
         Raise WrongQueue if the subscription does not belong to the credentials' queue. Raise SubscriptionClosed if it
         is closed, and HTTPError, SessionRefused or ProtocolMismatch if Orbit permanently refuses for another reason;
-        before that, running handlers have five seconds to finish.
+        before that, running handlers have five seconds to finish. Raise NodeTooOld if the first node that answers has
+        an earlier release than this program.
 
         After all other errors, such as an error page from a proxy, the consumer reconnects. Safe to cancel: this
         cancels the handlers and closes the connection. Only the task of a handler that ignores its cancellation can

@@ -18,7 +18,7 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.session.grant import local_deadline
 from orbit.protocol.worker.attempt import Outcome
 from orbit.runtime import lease_clock
-from orbit.sdk.errors import HTTPError, OrbitError
+from orbit.sdk.errors import OrbitError
 from orbit.sdk.runner.call import AnyCall, Call
 from orbit.sdk.runner.counts import Tally
 from orbit.sdk.runner.current import RunningAttempt
@@ -291,8 +291,7 @@ class Pipeline:
             try:
                 await self._cancel_task(execution.task.task_id)
             except OrbitError as error:
-                refused = isinstance(error, HTTPError) and error.status in (401, 403)
-                if refused or lease_clock.now() >= until:
+                if not error.temporary or lease_clock.now() >= until:
                     _log.error(
                         "attempt %s: reported as FAILED instead of CANCELLED: %s", live.attempt.attempt_id, error
                     )

@@ -136,9 +136,10 @@ class WorkerRunner:
         """Work until `stop()` or `halt()`, and return the final counts. Can only be called once.
 
         Raises InvalidConfiguration if there is no task function. Raises HTTPError, WorkerError or WorkerProtocolError
-        if Orbit permanently refuses; before that, running functions have five seconds to finish. After all other
-        errors, the worker reconnects. Safe to cancel: the functions are told to stop, and nothing more is reported.
-        Only the asyncio task of one that ignores its cancellation can remain.
+        if Orbit permanently refuses; before that, running functions have five seconds to finish. Raises
+        NodeTooOld if the first node that answers has an earlier release than this program. After all other errors, the
+        worker reconnects. Safe to cancel: the functions are told to stop, and nothing more is reported. Only the
+        asyncio task of one that ignores its cancellation can remain.
         """
         return await worker_of(self).run(client)
 

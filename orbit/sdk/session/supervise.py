@@ -17,7 +17,7 @@ from orbit.protocol.backoff import LEASED_CEILING_S, reconnect_delay
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime import lease_clock
 from orbit.runtime.progress import idle
-from orbit.sdk.errors import OrbitError, Refused
+from orbit.sdk.errors import NodeTooOld, OrbitError, Refused
 
 SETTLED_S: Final = 5.0
 """How long a session must last so that the next wait is short again."""
@@ -47,10 +47,11 @@ async def supervise(
 
     `session(welcomed)` connects, calls `welcomed()` after the welcome, and raises when the connection has ended. After
     a `temporary` OrbitError, this calls `waiting(error, seconds)`, waits, and starts the next session. The same happens
-    if the token was refused, and `has_new_token()` says that there is another one. All other exceptions are raised.
+    if the token was refused, and `has_new_token()` says that there is another one, and for NodeTooOld once a session
+    was welcomed: one old node behind a load balancer must not stop a running program. All other exceptions are raised.
     While `has_leases()`, a wait lasts at most a second, whatever Retry-After asks for. Safe to cancel.
     """
-    failures = 0
+    failures, has_started = 0, False
     while True:
         welcomed_at: float | None = None
 
@@ -61,7 +62,9 @@ async def supervise(
         try:
             return await session(welcomed)
         except OrbitError as error:
-            if not error.temporary and not (_refuses_token(error) and has_new_token()):
+            has_started = has_started or welcomed_at is not None
+            is_outage = error.temporary or (has_started and isinstance(error, NodeTooOld))
+            if not is_outage and not (_refuses_token(error) and has_new_token()):
                 raise
             if welcomed_at is not None and timing.clock() - welcomed_at >= SETTLED_S:
                 failures = 0

@@ -26,6 +26,7 @@ from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.tasks import RecoverySafety, TaskState
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
+from orbit.protocol.version import VERSION
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
 from orbit.protocol.worker.attempt import (
     Attempt,
@@ -364,6 +365,7 @@ class FakeConnection(PeerConnection):
             capacity=self.capacity,
             drain=self._instance.drained,
             retry_after=True,
+            version=VERSION,
         )
         return replace(welcome, sequence=sequence)
 

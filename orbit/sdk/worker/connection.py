@@ -37,6 +37,7 @@ from orbit.runtime import lease_clock
 from orbit.sdk.errors import InvalidRequest, OrbitError, WorkerClosed, WorkerError, WorkerProtocolError, WorkerTimeout
 from orbit.sdk.session.channel import Channel
 from orbit.sdk.session.conversation import Conversation
+from orbit.sdk.version import check_version
 from orbit.sdk.worker.errors import lost, worker_error
 from orbit.sdk.worker.lease import StartedTask, WorkerLease, WorkerResult, confirmed, confirmed_result, confirmed_start
 from orbit.sdk.worker.unread import PushBuffer
@@ -287,6 +288,7 @@ class WorkerConnection:
 
     async def _greet(self) -> None:
         self._welcome = await self._conversation.hello(self._registration)
+        check_version(self.welcome.version)
 
     async def _read(self) -> None:
         try:

@@ -7,16 +7,18 @@ from typing import Any, Final
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_time
+from orbit.protocol.version import VERSION
 
 _FRESH: Final = re.compile(r"[0-9a-f]{32}|[A-Za-z0-9_-]{43}")
 """Ids and secrets."""
+_VERSION_ON_PAGES = "0.14.0"
 
 
 class Names:
     """Which real id or secret stands for which one of the page."""
 
     def __init__(self, known: dict[str, str]) -> None:
-        self._real = dict(known)
+        self._real = {_VERSION_ON_PAGES: VERSION, **known}
 
     def real(self, said: Any) -> Any:
         """Return a value of the page with the real ids and secrets."""

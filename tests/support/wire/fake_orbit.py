@@ -205,6 +205,7 @@ class _Connection(FakeConnection):
             capacity=self.capacity,
             renewable_s=self.orbit.renewable_s,
             delays=self.orbit.delays,
+            version=self.orbit.version,
         )
 
     def _acknowledge(self, proof: event_frames.Proof) -> Verdict:

@@ -23,6 +23,7 @@ from websockets.typing import Subprotocol
 from orbit.protocol.errors import HTTP_STATUS, ErrorCode
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.vocabulary import Vocabulary
+from orbit.protocol.version import VERSION
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.testing.peer import Cut, Drop, Hold, Ignore, Misdeed, Peer, PeerConnection, Refuse, Say, Seen
 
@@ -58,6 +59,7 @@ class FakePeer(Peer):
     def __init__(self, vocabulary: Vocabulary, limits: Limits | None) -> None:
         super().__init__(vocabulary, limits)
         self.dials = 0
+        self.version: str | None = VERSION
         self.subprotocol: Subprotocol | None = Subprotocol(vocabulary.subprotocol)
         self.refuse_upgrades: deque[Refusal] = deque()
         self.close_on_accept: int | None = None

@@ -142,4 +142,5 @@ class WorkerSession(FakeConnection):
             capacity=0,
             drain=self.workers.drain,
             sequence=sequence,
+            version=self.workers.version,
         )

@@ -12,6 +12,7 @@ from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.machine import ClientSession, Hello, Reply, Requested, ServerSession, Welcomed
 from orbit.protocol.session.vocabulary import Body
+from orbit.protocol.version import VERSION
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
 from orbit.protocol.worker.attempt import (
@@ -63,6 +64,7 @@ def welcome(sequence: int | None = None, room: int = 0, *, drain: bool = False) 
         capacity=room,
         drain=drain,
         sequence=sequence,
+        version=VERSION,
     )
 
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, cast
 from orbit.mysql.errors import DuplicateKey
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.json import strict
+from orbit.protocol.version import VERSION
 from orbit.protocol.worker.frames import Capacity, Hello, Welcome
 from orbit.server.decide import queue_names
 from orbit.server.decide.backlog import Backlog
@@ -245,4 +246,5 @@ def _welcome(
         description=True,
         may_wait=True,
         submit=True,
+        version=VERSION,
     )

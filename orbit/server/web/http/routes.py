@@ -33,6 +33,7 @@ from orbit.protocol.http.tasks import (
     SubscriptionPage,
 )
 from orbit.protocol.http.workers import WorkerList
+from orbit.protocol.version import VERSION
 from orbit.server.decide.subscription import DEFAULTS
 from orbit.server.services import queues, removal
 from orbit.server.services.events import acknowledged, administration, closing, failures, subscriptions
@@ -75,7 +76,7 @@ async def _set_paused(call: Call, *, paused: bool) -> Queue:
 
 
 async def _permissions(call: Call) -> Permissions:
-    return Permissions(permissions=sorted(call.caller.permissions))
+    return Permissions(permissions=sorted(call.caller.permissions), version=VERSION)
 
 
 ENDPOINTS: Final = (
@@ -84,7 +85,7 @@ ENDPOINTS: Final = (
         method="GET",
         path="/v1/permissions",
         name="getPermissions",
-        summary="List the permissions of the credential.",
+        summary="List the permissions of the credential, and name the node's release.",
         permission=None,
         handler=_permissions,
         response=Permissions,

@@ -32,6 +32,7 @@ from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.events.frames import Ack, Capacity, Release, Renew, Welcome
 from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.verdicts import Disposition, Refusals, Verdicts
+from orbit.protocol.version import VERSION
 from orbit.runtime.lease_clock import now
 from orbit.runtime.load import AdaptiveDelay
 from orbit.runtime.logs import get_logger
@@ -370,6 +371,7 @@ class Consumer:
             renewable_s=self._platform.limits.delivery_renewable_s,
             sets=True,
             delays=True,
+            version=VERSION,
         )
 
 
