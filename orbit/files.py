@@ -8,9 +8,10 @@ import io
 import json
 import os
 import stat
-from typing import Final, cast
+from typing import AnyStr, Final, cast
 
 SECRET_FILE_BYTES: Final = 64 * 1024
+BYTE_ORDER_MARK: Final = "\ufeff"
 
 _KEEP_INVALID: Final = "orbit.keep_invalid"
 codecs.register_error(_KEEP_INVALID, lambda error: ("\udcff", cast("UnicodeDecodeError", error).end))
@@ -45,6 +46,11 @@ class ToUTF8:
 def to_utf8(data: bytes) -> bytes:
     """Convert a whole file, as `ToUTF8` does."""
     return ToUTF8().feed(data, final=True)
+
+
+def without_byte_order_mark(text: AnyStr) -> AnyStr:
+    """For UTF-8 that another program has taken from a file, as `$(cat a)` and `cat a b` do."""
+    return text.removeprefix(BYTE_ORDER_MARK if isinstance(text, str) else BYTE_ORDER_MARK.encode())
 
 
 def refusal(path: str | os.PathLike[str], status: os.stat_result, *, user: int) -> str | None:

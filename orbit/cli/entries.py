@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import codecs
 import json
 import os
 import re
@@ -11,7 +10,7 @@ import stat
 from collections.abc import AsyncIterator, Iterator
 from typing import Final, NamedTuple
 
-from orbit.files import ToUTF8
+from orbit.files import ToUTF8, without_byte_order_mark
 from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json import strict
 from orbit.protocol.json.typed import located
@@ -57,7 +56,7 @@ class Lines:
 
     def _line(self, content: bytes) -> Iterator[tuple[int, bytes | None]]:
         self._number += 1
-        content = content.removeprefix(codecs.BOM_UTF8)  # of files that were joined
+        content = without_byte_order_mark(content)  # of files that were joined
         too_long, self._too_long = self._too_long or len(content) > self._max_bytes, False
         if too_long or content.strip():
             yield self._number, None if too_long else content

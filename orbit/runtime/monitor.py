@@ -8,20 +8,16 @@ It answers GET and HEAD, one request for each connection. Pages with buttons als
 number of connections at a time and in each second, the size of a request, and the times for the request and for the
 answer are limited. So a slow, broken or hostile client cannot disturb the process. Nor can silent connections keep out
 probes: a new connection replaces the one that has waited longest without a whole request. There is no encryption.
-
-The probes of load balancers are often typed by hand, and lack a `Host` header or a version. So whatever has a method
-and a path is answered, which h11's parser would refuse. That is safe, because no second request is ever read.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-import re
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeAlias
 from urllib.parse import parse_qsl, unquote
@@ -53,9 +49,6 @@ PAUSE_S: Final = 0.01
 """After each connection. So many clients that ask again and again take only a small part of the event loop's time."""
 AGAIN_S: Final = 0.1
 
-_FOLD: Final = re.compile(r"\r?\n[ \t]+")
-"""A line that begins with a space continues the header before it."""
-_LENGTH: Final = re.compile(r"[0-9]{1,18}")
 _FORM_TYPE: Final = "application/x-www-form-urlencoded"
 
 _log: Final = get_logger(__name__)
@@ -233,7 +226,7 @@ async def _serve(
     """Answer one request, within the time limits."""
     try:
         with handing_over(connection):
-            reader, writer = await asyncio.open_connection(sock=connection, limit=HEAD_BYTES)
+            reader, writer = await asyncio.open_connection(sock=connection)
     except OSError:
         connection.close()
         return
@@ -257,17 +250,17 @@ async def _exchange(
 ) -> None:
     task = asyncio.current_task()
     assert task is not None
-    async with asyncio.timeout(IDLE_S):
-        head = await _read_head(reader)
-    if takes_forms and not isinstance(head, HTTPStatus) and head[0] == "POST":
-        head = await _read_form(reader, head[1])
-    limit_s = EXCHANGE_S if isinstance(head, HTTPStatus) else limits_s.get(head[1].path, EXCHANGE_S)
+    try:
+        method, request = await _read_request(reader, takes_forms=takes_forms)
+    except h11.RemoteProtocolError as error:
+        refusal, limit_s = plain(HTTPStatus(error.error_status_hint)), EXCHANGE_S
+    else:
+        refusal, limit_s = None, limits_s.get(request.path, EXCHANGE_S)
     async with asyncio.timeout(limit_s):
-        if isinstance(head, HTTPStatus):
-            page, with_body = plain(head), True
+        if refusal is not None:
+            page, with_body = refusal, True
         else:
             slots.busy(task)
-            method, request = head
             page, with_body = await _page(method, request, answer), method != "HEAD"
         await _send(writer, page, with_body=with_body)
         slots.idle(task)
@@ -291,53 +284,42 @@ async def _send(writer: asyncio.StreamWriter, page: Page, *, with_body: bool) ->
     await writer.drain()
 
 
-async def _read_head(reader: asyncio.StreamReader) -> tuple[str, Request] | HTTPStatus:
-    """Return the method and the request, or the status that refuses it. Raises EOFError if the client leaves first."""
-    head = bytearray(await reader.readexactly(1))
-    if not head.isalpha():
-        # A client that speaks TLS would wait for an answer, and never send an empty line.
-        return HTTPStatus.BAD_REQUEST
-    while not head.endswith((b"\n\n", b"\n\r\n")):
-        try:
-            head += await reader.readuntil(b"\n")
-        except asyncio.LimitOverrunError:
-            return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
-        if len(head) > HEAD_BYTES:
-            return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
-    return _parse(head.decode("latin-1"))
+async def _read_request(reader: asyncio.StreamReader, *, takes_forms: bool) -> tuple[str, Request]:
+    """Return the method and the request. Raises h11.RemoteProtocolError to refuse it, and EOFError if there is none."""
+    http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES)
+    async with asyncio.timeout(IDLE_S):
+        head = await _next_event(http, reader)
+    if head == h11.ConnectionClosed():
+        raise EOFError
+    assert isinstance(head, h11.Request)
+    method, (path, _, query) = head.method.decode(), head.target.decode().partition("?")
+    headers: dict[str, str] = {}
+    for raw_name, raw_value in head.headers:
+        name, value = raw_name.decode(), raw_value.decode("latin-1")
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    form = await _read_form(http, reader, headers) if takes_forms and method == "POST" else None
+    return method, Request(unquote(path), dict(parse_qsl(query)), headers, form)
 
 
-async def _read_form(reader: asyncio.StreamReader, request: Request) -> tuple[str, Request] | HTTPStatus:
-    """Return what `_read_head` does, with the form of a POST. Raises EOFError if the client leaves first."""
-    length = request.headers.get("content-length", "")
-    if "transfer-encoding" in request.headers or not _LENGTH.fullmatch(length):
-        return HTTPStatus.LENGTH_REQUIRED
-    if int(length) > FORM_BYTES:
-        return HTTPStatus.REQUEST_ENTITY_TOO_LARGE
-    if request.headers.get("content-type", "").partition(";")[0].strip().lower() != _FORM_TYPE:
-        return HTTPStatus.UNSUPPORTED_MEDIA_TYPE
+async def _read_form(http: h11.Connection, reader: asyncio.StreamReader, headers: Mapping[str, str]) -> dict[str, str]:
+    if headers.get("content-type", "").partition(";")[0].strip().lower() != _FORM_TYPE:
+        raise h11.RemoteProtocolError("not a form", HTTPStatus.UNSUPPORTED_MEDIA_TYPE)
+    body = bytearray()
     try:
         async with asyncio.timeout(FORM_S):
-            body = await reader.readexactly(int(length))
+            while isinstance(part := await _next_event(http, reader), h11.Data):
+                body += part.data
+                if len(body) > FORM_BYTES:
+                    raise h11.RemoteProtocolError("too large", HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
     except TimeoutError:
-        return HTTPStatus.REQUEST_TIMEOUT
-    return "POST", replace(request, form=dict(parse_qsl(body.decode(errors="replace"))))
+        raise h11.RemoteProtocolError("too slow", HTTPStatus.REQUEST_TIMEOUT) from None
+    return dict(parse_qsl(body.decode(errors="replace")))
 
 
-def _parse(head: str) -> tuple[str, Request] | HTTPStatus:
-    """Return what `_read_head` does. Lines that are no headers are left out. No I/O."""
-    first, *lines = _FOLD.sub(" ", head).split("\n")
-    method, _, rest = first.removesuffix("\r").partition(" ")
-    if not rest:
-        return HTTPStatus.BAD_REQUEST
-    path, _, query = rest.partition(" ")[0].partition("?")
-    headers: dict[str, str] = {}
-    for line in lines:
-        name, colon, value = line.partition(":")
-        if colon:
-            name, value = name.lower(), value.strip(" \t\r")
-            headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    return method, Request(unquote(path), dict(parse_qsl(query)), headers)
+async def _next_event(http: h11.Connection, reader: asyncio.StreamReader) -> object:
+    while (event := http.next_event()) is h11.NEED_DATA:
+        http.receive_data(await reader.read(HEAD_BYTES))
+    return event
 
 
 async def _page(method: str, request: Request, answer: Answer) -> Page:

@@ -12,9 +12,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from orbit.files import UnusableFile, read_secret_file, to_utf8
+from orbit.files import BYTE_ORDER_MARK, UnusableFile, read_secret_file, to_utf8, without_byte_order_mark
 
-BYTE_ORDER_MARK: Final = "\ufeff"
 _KINDS: Final = {
     "\n": "a line end",
     "\r": "a line end",
@@ -104,7 +103,7 @@ def clean(source: str, text: str) -> str:
 
     The message names the kind of the character, but nothing else of the text.
     """
-    text = text.removeprefix(BYTE_ORDER_MARK)
+    text = without_byte_order_mark(text)
     lines = [line for line in text.split("\n") if line.strip(" \t\r")]
     text = ("\n".join(lines) if "\n" in text else text).removesuffix("\r")
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import pymysql
 from pymysql.constants import COMMAND, ER, SERVER_STATUS
 
+from orbit.files import without_byte_order_mark
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sandbox.errors import SandboxError
@@ -53,7 +54,7 @@ def run_sql(dsn: DSN, text: str, *, must_commit: bool = False) -> Iterator[list[
             # Only the server can tell where a statement ends. The driver has no public way to ask for this later.
             cursor.connection._execute_command(COMMAND.COM_SET_OPTION, _SEVERAL_ON)  # noqa: SLF001
             cursor.connection._read_packet()  # noqa: SLF001
-            cursor.execute(text.removeprefix("\ufeff"))  # from a file that was saved with a byte order mark
+            cursor.execute(without_byte_order_mark(text))
             while True:
                 if cursor.description:
                     yield [column[0] for column in cursor.description]

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import textwrap
-import unicodedata
 from collections.abc import Collection, Sequence
 from typing import Final
 
 import tabulate
+import wcwidth
 
 from orbit.terminal.lines import Members, plain
 
 WRAPPED: Final = 40
 """Longer texts are wrapped. Ids and times are shorter, so that they can be copied."""
 _GAP: Final = 2
-_FILLER: Final = "\0"
-"""A Chinese character takes two columns, but textwrap and tabulate count characters. So it is followed by this one
-during the layout. No cell has it otherwise, and it has no width for a tabulate that finds the package wcwidth."""
 
 tabulate.MIN_PADDING = 0  # otherwise, a column is wider than its name
 
@@ -30,7 +26,7 @@ def table(objects: Sequence[Members], width: int, first: Collection[str] = ()) -
     present = dict.fromkeys(name for record in objects for name in record)
     names = [name for name in dict.fromkeys(first) | present if name in present]
     rows = [[_cell(plain(record[name])) if name in record else "" for name in names] for record in objects]
-    widths = [max(len(line) for cell in column for line in cell.split("\n")) for column in zip(*rows, strict=True)]
+    widths = [max(map(_width, column)) for column in zip(*rows, strict=True)]
     fitting = 0
     used = -_GAP
     for name, text_width in zip(names, widths, strict=True):
@@ -44,16 +40,16 @@ def table(objects: Sequence[Members], width: int, first: Collection[str] = ()) -
         tablefmt="plain",
         disable_numparse=True,
     )
-    return text.replace(_FILLER, "")
+    return text
 
 
 def _cell(text: str) -> str:
-    # A line can end between a character and its filler, so each line is filled anew.
-    return "\n".join(_filled(line.replace(_FILLER, "")) for line in textwrap.wrap(_filled(text), WRAPPED))
+    return "\n".join(wcwidth.wrap(text, WRAPPED))
 
 
-def _filled(text: str) -> str:
-    return "".join(sign + _FILLER if unicodedata.east_asian_width(sign) in {"W", "F"} else sign for sign in text)
+def _width(cell: str) -> int:
+    """Return the columns that a cell takes, of which a Chinese character has two."""
+    return max(map(wcwidth.wcswidth, cell.split("\n")))
 
 
 def sheet(given: Members) -> str:
