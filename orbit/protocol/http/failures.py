@@ -15,7 +15,9 @@ class FailureGroup(Struct, frozen=True, kw_only=True):
     """The unfinished deliveries with one cause. `waiting` counts all that are not EXPIRED, also during a retry.
 
     `event_id` and `delivery_id` name one of them, which is chosen at random for each answer. It is a waiting one if
-    there is any. `due` counts the waiting ones that a consumer has, or can get now. Older nodes leave it out.
+    there is any. `due` counts the waiting ones that a consumer has, or can get now. `held` counts
+    those that are held for a replay. With `discarded`, they have not failed, but a consumer has said that a person
+    has given them up.
     """
 
     cause: str
@@ -23,7 +25,9 @@ class FailureGroup(Struct, frozen=True, kw_only=True):
     expired: int
     event_id: Id
     delivery_id: Id
-    due: int | UnsetType = UNSET
+    due: int
+    held: int = 0
+    discarded: bool = False
 
 
 class Failures(Struct, frozen=True, kw_only=True):
@@ -31,19 +35,19 @@ class Failures(Struct, frozen=True, kw_only=True):
 
     `capped` is true if there were too many deliveries or causes to count them all. `now` is by the clock of Orbit's
     database, like the times of deliveries. `unattended` is true if deliveries have waited for 45 s, and no consumer has
-    taken any in that time. Older nodes leave these two out.
+    taken any in that time.
     """
 
     causes: list[FailureGroup]
     capped: bool
-    now: Time | UnsetType = UNSET
-    unattended: bool | UnsetType = UNSET
+    now: Time
+    unattended: bool
 
 
 class RetryFailures(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """POST /v1/subscriptions/{subscription_id}/failures/retry. `after` is the `next` of the previous answer.
 
-    With `keep_cause`, the deliveries count as failures until they are acknowledged. Older nodes refuse it.
+    With `keep_cause`, the deliveries count as failures until they are acknowledged.
     """
 
     cause: Annotated[str, Meta(min_length=1, max_length=CAUSE_MAX)] | UnsetType = UNSET

@@ -33,9 +33,13 @@ class Gap(Struct, frozen=True, kw_only=True):
 
 
 class EndGap(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/subscriptions/{subscription_id}/gap/end. A later gap than that with this number stays."""
+    """POST /v1/subscriptions/{subscription_id}/gap/end. A later gap than that with this number stays.
+
+    `fetched` says whether its events were fetched or given up.
+    """
 
     number: Number
+    fetched: bool | UnsetType = UNSET
 
 
 class ReplayEntry(Struct, frozen=True, gc=False, kw_only=True):
@@ -90,12 +94,14 @@ class Replayed(Struct, frozen=True, kw_only=True):
 class RecordEvents(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """POST /v1/subscriptions/{subscription_id}/events/record: the state that these events' deliveries shall have.
 
-    With ACKED, `cause` replaces the cause of each delivery.
+    With ACKED, `cause` replaces the cause of each delivery, and `after_discard` says that the consumer had given up
+    these events before it stored them.
     """
 
     event_ids: Annotated[list[Id], Meta(min_length=1, max_length=READ_MAX)]
     state: DeliveryState
     cause: str | UnsetType = UNSET
+    after_discard: bool | UnsetType = UNSET
 
 
 class RecordedEvents(Struct, frozen=True, kw_only=True):

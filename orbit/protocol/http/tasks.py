@@ -17,7 +17,6 @@ from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
-from msgspec.structs import force_setattr
 
 from orbit.protocol.json.enums import OpenEnum
 from orbit.protocol.limits import TEXT_NAME_MAX, Limits
@@ -223,7 +222,7 @@ class TaskSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A task in a list, without payload, result and policy. Absent members have the same meaning as in a Task.
 
     A task that has failed, was cancelled or needs review has `retried`: whether a manual retry has replaced it. With an
-    error code, it also has a `cause`, such as `KeyError at shop/tasks.py:14`. An older node sends neither.
+    error code, it also has a `cause`, such as `KeyError at shop/tasks.py:14`.
     An `exactly_once` task has `uncommitted` from its worker's success until its result is acknowledged.
     """
 
@@ -377,17 +376,12 @@ class Subscription(Struct, frozen=True, kw_only=True):
     closed: bool = False
     """Whether it has ended. Then `enabled` is false, and `window` and `attempt_budget` are 0."""
 
-    def __post_init__(self) -> None:
-        # An older node does not send `closed`, but only a closed subscription has this budget.
-        if self.attempt_budget == 0:
-            force_setattr(self, "closed", True)
-
 
 class DeliveryRecord(Struct, frozen=True, kw_only=True):
     """A delivery of an event to a subscription, without the lease's secret and the event's content.
 
     After a release with a delay, it is LEASED until it is due at `lease_until`. `cause` is the text that a consumer
-    gave with such a release. It is `missed` if it was DISCARDED by closing its subscription, and not by a person.
+    gave with such a release. The last four members are absent unless they are true.
     """
 
     delivery_id: Id
@@ -403,6 +397,13 @@ class DeliveryRecord(Struct, frozen=True, kw_only=True):
     acked_at: Time | UnsetType = UNSET
     cause: str | UnsetType = UNSET
     missed: bool | UnsetType = UNSET
+    """It was DISCARDED by closing its subscription, and not by a person."""
+    held: bool | UnsetType = UNSET
+    """It is LEASED for a replay, so no consumer gets it before `lease_until`."""
+    discarded: bool | UnsetType = UNSET
+    """A person has given it up. Unless it is DISCARDED, Orbit has only heard of that from a consumer."""
+    stored_after_discard: bool | UnsetType = UNSET
+    """It is ACKED, although its consumer had given up the event before."""
 
 
 class GrantAttempts(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -438,7 +439,7 @@ class SubscriptionPage(Page, frozen=True, kw_only=True):
 
     subscriptions: list[Subscription]
     keys: dict[Id, str] | UnsetType = UNSET
-    """The operation key with which each was created, by its id. Missing without subscriptions, and from older nodes."""
+    """The operation key with which each was created, by its id. Missing without subscriptions."""
 
 
 class DeliveryPage(Page, frozen=True, kw_only=True):

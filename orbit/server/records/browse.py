@@ -28,7 +28,6 @@ from orbit.server.records.tables import (
     tasks,
     worker_instances,
 )
-from orbit.server.records.unmigrated import column_or_null
 
 ATTEMPTS_MOST: Final = 50
 DELIVERIES_MOST: Final = 50
@@ -112,8 +111,7 @@ SCHEDULES: Final = Statement(
 
 QUEUE: Final = Statement(
     f"""
-    SELECT {_QUEUE}, q.paused, q.concurrency_limit, q.start_limit, q.start_window_ms, q.retention_days,
-        {column_or_null(queues.c.paused_names, "q.queue_id")}
+    SELECT {_QUEUE}, q.paused, q.concurrency_limit, q.start_limit, q.start_window_ms, q.retention_days, q.paused_names
     FROM {queues} AS q JOIN {namespaces} AS n USING (namespace_id) WHERE q.queue_id = %s
     """,
     ("id",),
@@ -139,7 +137,7 @@ ATTEMPTS: Final = Statement(
     f"""
     SELECT epoch, state, instance_id, leased_at, lease_until, started_at, ended_at, outcome, decision,
         next_available_at, (SELECT COUNT(*) FROM {evidence} AS e WHERE e.attempt_id = {attempts}.attempt_id),
-        error_code, {column_or_null(worker_instances.c.name, f"{attempts}.instance_id")}
+        error_code, (SELECT name FROM {worker_instances} AS w WHERE w.instance_id = {attempts}.instance_id)
     FROM {attempts} WHERE task_id = %s ORDER BY epoch DESC LIMIT {ATTEMPTS_MOST}
     """,
     ("id",),

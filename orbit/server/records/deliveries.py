@@ -339,6 +339,7 @@ _SHOWN: Final = (
     _D.created_at,
     _D.updated_at,
     _D.cause,
+    and_(_D.spent > literal_column("0"), _D.consumer_id.is_(null())).label("is_held"),
 )
 SHOW: Final = compile_statement(
     select(subscriptions.c.namespace_id, subscriptions.c.application_id, subscriptions.c.queue_id, *_SHOWN)

@@ -25,9 +25,10 @@ _EXPIRED: Final = f"phase = {Phase.EXPIRED}"
 BY_CAUSE: Final = Statement(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ cause, COUNT(*), SUM({_EXPIRED}), SUM(phase = {Phase.DELAYED}),
+        SUM(phase = {Phase.DELAYED} AND consumer_id IS NULL),
         RIGHT(MIN(CONCAT({_EXPIRED}, LPAD(FLOOR(RAND() * 1000000000), 9, '0'), event_id, delivery_id)), 64)
     FROM (
-        SELECT cause, phase, event_id, delivery_id {_OF} AND phase > {Phase.UNTRIED}
+        SELECT cause, phase, consumer_id, event_id, delivery_id {_OF} AND phase > {Phase.UNTRIED}
         ORDER BY phase, delivery_no LIMIT %s
     ) AS found
     GROUP BY cause ORDER BY cause IS NOT NULL, COUNT(*) DESC, cause LIMIT %s
@@ -62,8 +63,10 @@ async def read_failures(tx: Transaction, subscription_id: str) -> Failures:
             event_id=ids[:32],
             delivery_id=ids[32:],
             due=count - int(expired) - int(delayed),
+            held=int(held),
+            discarded=cause == "discarded",
         )
-        for cause, count, expired, delayed, ids in rows
+        for cause, count, expired, delayed, held, ids in rows
         if cause is not None
     ]
     capped = len(groups) > CAUSES_MAX or sum(count for _, count, *_ in rows) == COUNTED_MAX

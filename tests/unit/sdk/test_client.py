@@ -457,7 +457,12 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         f"/v1/subscriptions/{ID}/failures",
         None,
         None,
-        {"causes": [{"cause": "x", "waiting": 1, "expired": 0, "event_id": ID, "delivery_id": ID}], "capped": False},
+        {
+            "causes": [{"cause": "x", "waiting": 1, "expired": 0, "due": 0, "event_id": ID, "delivery_id": ID}],
+            "capped": False,
+            "now": "2026-01-01T00:00:00Z",
+            "unattended": False,
+        },
     ),
     "retry_failed": (
         lambda client: client.retry_failed(ID, cause="x"),

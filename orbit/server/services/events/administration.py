@@ -137,7 +137,10 @@ async def list_page(
         found = [_shown(row) for row in await read_rows(tx)]
         discarded = [delivery.delivery_id for delivery in found if delivery.state is DeliveryState.DISCARDED]
         missed = await find_missed(tx, discarded)
-        return [replace(delivery, missed=True) if delivery.delivery_id in missed else delivery for delivery in found]
+        return [
+            replace(delivery, missed=True, discarded=UNSET) if delivery.delivery_id in missed else delivery
+            for delivery in found
+        ]
 
     if ids is not None and event_ids is not None:
         raise InvalidValue("event_ids", "must not be given together with ids")
@@ -147,7 +150,8 @@ async def list_page(
 
 def _shown(row: tuple[Any, ...]) -> http_tasks.DeliveryRecord:
     _, delivery_id, subscription_id, event_id, state, attempts, budget, epoch, lease_until, acked_at, *rest = row
-    created_at, updated_at, cause = rest
+    created_at, updated_at, cause, is_held = rest
+    is_acked, is_reported = state == DeliveryState.ACKED, cause == "discarded"
     return http_tasks.DeliveryRecord(
         delivery_id=delivery_id,
         subscription_id=subscription_id,
@@ -162,6 +166,9 @@ def _shown(row: tuple[Any, ...]) -> http_tasks.DeliveryRecord:
         created_at=format_time(created_at),
         updated_at=format_time(updated_at),
         cause=cause or UNSET,
+        held=bool(is_held and state == DeliveryState.LEASED) or UNSET,
+        discarded=(state == DeliveryState.DISCARDED or (is_reported and not is_acked)) or UNSET,
+        stored_after_discard=(is_reported and is_acked) or UNSET,
     )
 
 

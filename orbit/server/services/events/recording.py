@@ -46,6 +46,7 @@ async def record(platform: Platform, caller: Caller, subscription_id: str, reque
     if wanted is DeliveryState.DISCARDED:
         require(caller, Permission.EVENTS_MANAGE)
     cause = None if request.cause is UNSET else parse_cause(request.cause, "cause")
+    cause = "discarded" if request.after_discard else cause
     event_ids = list(dict.fromkeys(request.event_ids))
 
     async def work(tx: Transaction) -> RecordedEvents:
