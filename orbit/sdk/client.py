@@ -454,23 +454,39 @@ class OrbitClient(ScheduleMethods):
         return await self._http.call("POST", path, Replayed, body=ReadEvents(event_ids=list(event_ids)))
 
     async def record_events(
-        self, subscription_id: str, event_ids: Iterable[str], state: DeliveryState, *, cause: str | None = None
+        self,
+        subscription_id: str,
+        event_ids: Iterable[str],
+        state: DeliveryState,
+        *,
+        cause: str | None = None,
+        after_discard: bool = False,
     ) -> RecordedEvents:
         """Say what has become of events, without a lease. Those that have no delivery get one. Safe to repeat.
 
         - PENDING: they are about to be replayed. A new or missed delivery is sent if it is open after ten leases.
         - ACKED: they are stored, even if their deliveries were discarded. `cause` replaces the deliveries' own.
+          `after_discard` says that the consumer had given them up before.
         - DISCARDED: they are given up, even if their deliveries were acknowledged. This needs events:manage.
         """
-        body = RecordEvents(event_ids=list(event_ids), state=state, cause=UNSET if cause is None else cause)
+        body = RecordEvents(
+            event_ids=list(event_ids),
+            state=state,
+            cause=UNSET if cause is None else cause,
+            after_discard=after_discard or UNSET,
+        )
         return await self._http.call(
             "POST", f"{_subscription(subscription_id)}/events/record", RecordedEvents, body=body
         )
 
-    async def end_gap(self, subscription_id: str, number: int) -> Subscription:
-        """End the gap that `list_replay` has returned, whether its events were fetched or not. Safe to repeat."""
+    async def end_gap(self, subscription_id: str, number: int, *, fetched: bool | None = None) -> Subscription:
+        """End the gap that `list_replay` has returned. Safe to repeat.
+
+        With `fetched`, Orbit records whether its events were fetched or given up.
+        """
         path = f"{_subscription(subscription_id)}/gap/end"
-        return await self._http.call("POST", path, Subscription, body=EndGap(number=number))
+        body = EndGap(number=number, fetched=UNSET if fetched is None else fetched)
+        return await self._http.call("POST", path, Subscription, body=body)
 
     async def list_removed(self, subscription_id: str) -> RemovedEvents:
         """Return the last acknowledged events that retention has removed. Safe to repeat."""

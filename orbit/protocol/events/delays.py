@@ -6,33 +6,44 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.members import read_flag
 from orbit.protocol.json.strict import as_int
 
 DELAY_MAX_MS: Final = 86_400_000
 CAUSE_MAX: Final = 200
-MEMBERS: Final = frozenset({"delay_ms", "cause"})
+MEMBERS: Final = frozenset({"delay_ms", "cause", "discarded"})
 
 
 @dataclass(frozen=True, slots=True)
 class Delay:
-    """The delivery comes again after `ms` milliseconds. `cause` is the consumer's own text, by which Orbit groups."""
+    """The delivery comes again after `ms` milliseconds. `cause` is the consumer's own text, by which Orbit groups.
+
+    `discarded` says that a person has given up the event at the consumer; see `DeliveryRecord.discarded`.
+    """
 
     ms: int
     cause: str | None = None
+    discarded: bool = False
 
     @classmethod
     def of_members(cls, members: dict[str, Any], path: str) -> Self | None:
         """Read the delay of an untrusted release, or return None if it has none. Raises InvalidValue."""
         if "delay_ms" not in members:
-            if "cause" in members:
-                raise InvalidValue(f"{path}.cause", "is only allowed with delay_ms")
+            if others := sorted(MEMBERS & members.keys()):
+                raise InvalidValue(f"{path}.{others[0]}", "is only allowed with delay_ms")
             return None
         cause = parse_cause(members["cause"], f"{path}.cause") if "cause" in members else None
-        return cls(as_int(members["delay_ms"], f"{path}.delay_ms", 0, DELAY_MAX_MS), cause)
+        discarded = read_flag(members.get("discarded", False), f"{path}.discarded")
+        return cls(as_int(members["delay_ms"], f"{path}.delay_ms", 0, DELAY_MAX_MS), cause, discarded)
 
     def to_members(self) -> dict[str, Any]:
         """The members as they go on the wire."""
-        return {"delay_ms": self.ms} if self.cause is None else {"delay_ms": self.ms, "cause": self.cause}
+        members: dict[str, Any] = {"delay_ms": self.ms}
+        if self.cause is not None:
+            members["cause"] = self.cause
+        if self.discarded:
+            members["discarded"] = True
+        return members
 
 
 def parse_cause(value: object, path: str) -> str:

@@ -76,10 +76,12 @@ class RetryLater(Exception):
     Meanwhile it takes no room in the consumer and no place in the subscription's window, and the consumer does not
     pause. With `started=False` it uses no attempt. Orbit stores `cause`, and counts failures by it (see
     `OrbitClient.list_failures`), so it should name the kind of failure and contain no data. A cause is shortened to 200
-    characters, and what cannot be printed is escaped.
+    characters, and what cannot be printed is escaped. `discarded` tells Orbit that a person has given up the event.
     """
 
-    def __init__(self, delay_s: float, *, started: bool = True, cause: str | None = None) -> None:
+    def __init__(
+        self, delay_s: float, *, started: bool = True, cause: str | None = None, discarded: bool = False
+    ) -> None:
         """A delay outside the possible range becomes the nearest possible one. Raises ValueError for NaN."""
         super().__init__(delay_s)
         self.delay_s = min(max(delay_s, 0), DELAY_MAX_MS / 1000)
@@ -87,6 +89,7 @@ class RetryLater(Exception):
             raise ValueError("delay_s: must be a number")
         self.started = started
         self.cause = None if cause is None else as_cause(str(cause))
+        self.discarded = discarded
 
 
 class NeverAtOnce(RetryLater):
@@ -277,7 +280,9 @@ def _retry_of(error: BaseException) -> tuple[bool, Delay | None] | None:
         started, longest = any(bool(member.started) for member in group), max(group, key=lambda member: member.delay_s)
         # The attributes may have been changed, and Orbit ends the connection after an invalid value.
         checked = RetryLater(longest.delay_s, cause=longest.cause)
-        delay = (NeededDelay if is_a(longest, NeverAtOnce) else Delay)(math.ceil(checked.delay_s * 1000), checked.cause)
+        delay = (NeededDelay if is_a(longest, NeverAtOnce) else Delay)(
+            math.ceil(checked.delay_s * 1000), checked.cause, bool(longest.discarded)
+        )
     except BaseException:  # noqa: BLE001 - a subclass can lack the attributes, or have properties that raise
         return None
     return started, delay if started or delay != Delay(0) else None

@@ -89,6 +89,7 @@ async def test_failures_that_are_made_due_get_one_attempt_back_and_can_keep_thei
     [
         (RetryLater(1.5, cause="x"), True, {"started": True, "delay_ms": 1500, "cause": "x"}),
         (RetryLater(1, started=False, cause=""), True, {"started": False, "delay_ms": 1000}),
+        (RetryLater(1, discarded=True), True, {"started": True, "delay_ms": 1000, "discarded": True}),
         (RetryLater(0, started=False), True, {"started": False}),
         (RetryLater(-1), True, {"started": True, "delay_ms": 0}),
         (RetryLater(10**400, cause="\ud800" + "x" * 300), True,
