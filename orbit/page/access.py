@@ -3,9 +3,6 @@
 A page without a token is only served to requests for a loopback host. Otherwise, any web site could give its own name
 the address 127.0.0.1, and its scripts could read the page in the browser of somebody on this machine (DNS rebinding).
 A browser does not send the token to such a site.
-
-But it does send the token with a form that another site has made for our address. So a form must also have a field that
-only our own pages know (CSRF).
 """
 
 from __future__ import annotations
@@ -30,8 +27,6 @@ if TYPE_CHECKING:
 TOKEN_LENGTH_MIN: Final = 16
 """Nobody can try out all texts of this length."""
 
-CSRF_FIELD: Final = "csrf"
-
 _PORT: Final = re.compile(r":[0-9]*\Z")
 _ASK: Final = {"WWW-Authenticate": 'Basic realm="The token is the password; any user name", charset="UTF-8"'}
 
@@ -44,23 +39,11 @@ class Access:
     token: str | None = field(repr=False)
     has_buttons: bool = False
 
-    @property
-    def csrf(self) -> str:
-        """The value of CSRF_FIELD. It is the same in all processes with this token, and does not reveal it."""
-        assert self.token is not None
-        return hmac.new(self.token.encode(), b"a form of this page", "sha256").hexdigest()
-
     def refusal(self, request: Request) -> Page | None:
         """Return the answer for somebody who may not see the pages, or None. No I/O."""
         if self.token is not None:
-            if not hmac.compare_digest(_login(request).token, self.token.encode()):
-                return plain(HTTPStatus.UNAUTHORIZED, _ASK)
-            if request.form is None or hmac.compare_digest(
-                request.form.get(CSRF_FIELD, "").encode(), self.csrf.encode()
-            ):
-                return None
-            text = "This form is from another site, or the token has changed. Open the page again, and repeat it.\n"
-            return Page(HTTPStatus.FORBIDDEN, "text/plain; charset=utf-8", text.encode())
+            has_token = hmac.compare_digest(_login(request).token, self.token.encode())
+            return None if has_token else plain(HTTPStatus.UNAUTHORIZED, _ASK)
         host = _PORT.sub("", request.headers.get("host", "").lower())
         if is_loopback(host.removeprefix("[").removesuffix("]")):
             return None

@@ -14,6 +14,7 @@ arguments   reads a Celery task's whole arguments, unless its sender hides them
 decisions   the views behind the buttons: a confirmation, then the change and its progress
 changes     applies an action to some tasks
 fields      parses a list's filter from a request, and writes it into links
+csrf        tells the dashboard's own forms from those of other sites
 tabs        finds the tabs that can have content
 frame       the static files, and the HTML layout around a page
 
@@ -34,7 +35,6 @@ connections   opens the database and Orbit for one request
 Only an application's web process imports these:
 
 hosted        answers one request on an event loop of its own
-csrf          tells the ASGI app's own forms from those of other sites
 asgi          the app that FastAPI, Starlette or Flask mounts
 
 The pages work without JavaScript, load nothing from other hosts, and only have relative links.

@@ -23,12 +23,12 @@ from starlette.concurrency import run_in_threadpool
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 
-from orbit.page.access import CSRF_FIELD
 from orbit.page.site import HEADERS
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import FORM_BYTES, FORM_S, Page
 from orbit.sdk.greenlets import separate_loops
-from receiver.dashboard import csrf, frame
+from receiver.dashboard import frame
+from receiver.dashboard.csrf import FOREIGN_FORM, FormGuard
 from receiver.dashboard.request import PageRequest
 
 if TYPE_CHECKING:
@@ -44,7 +44,6 @@ _METHODS: Final = ("GET", "HEAD", "POST")
 _HEADERS: Final = {**HEADERS, "Cache-Control": "no-store"}
 _NO_ACCESS: Final = "You may not see the tasks. Log in with an account that may."
 _NO_BUTTONS: Final = "You may only look. The buttons need the permission to change tasks."
-_FOREIGN_FORM: Final = "This form is from another site, or its cookie is missing. Open the page again, and repeat it."
 _AUTHORIZE_ADVICE: Final = (
     'give asgi_app an `authorize` that returns (name, "view"), (name, "change"), None or a Response'
 )
@@ -119,8 +118,8 @@ class _Dashboard:
         if page_path in frame.STATIC_FILES:
             return _to_response(await run_in_threadpool(frame.static_file, page_path))
 
-        token, is_post = csrf.token_for(request.cookies), request.method == "POST"
-        form = await _read_form(request, token) if is_post else {}
+        guard, is_post = FormGuard("; ".join(request.headers.getlist("cookie"))), request.method == "POST"
+        form = await _read_form(request, guard) if is_post else {}
         if isinstance(form, Response):
             return form
         page_request = PageRequest(
@@ -130,12 +129,12 @@ class _Dashboard:
             user=user,
             may_change=may_change,
             read_only_reason=_NO_BUTTONS,
-            csrf=(CSRF_FIELD, token),
+            csrf=guard.field,
         )
         response = await asyncio.wrap_future(
             _thread_pool(os.getpid()).submit(self._make_page, page_request, time.monotonic())
         )
-        response.headers["Set-Cookie"] = csrf.cookie_with(token, is_https=request.scope.get("scheme") == "https")
+        response.headers["Set-Cookie"] = guard.set_cookie(is_https=request.scope.get("scheme") == "https")
         return response
 
     def _make_page(self, page_request: PageRequest, queued_at: float) -> Response:
@@ -169,7 +168,7 @@ def _thread_pool(_pid: int) -> ThreadPoolExecutor:
     return ThreadPoolExecutor(MAX_CONCURRENT_REQUESTS, thread_name_prefix="dashboard")
 
 
-async def _read_form(request: Request, token: str) -> dict[str, str] | Response:
+async def _read_form(request: Request, guard: FormGuard) -> dict[str, str] | Response:
     """Return the fields of one of our own forms, or an error response. Safe to cancel."""
     body = bytearray()
     try:
@@ -185,9 +184,7 @@ async def _read_form(request: Request, token: str) -> dict[str, str] | Response:
             HTTPStatus.REQUEST_TIMEOUT, "The form has not arrived completely, so nothing was changed."
         )
     form = dict(parse_qsl(body.decode(errors="replace")))
-    return (
-        form if csrf.is_own_form(form, request.headers, token) else _text_response(HTTPStatus.FORBIDDEN, _FOREIGN_FORM)
-    )
+    return form if guard.admits(form, request.headers) else _text_response(HTTPStatus.FORBIDDEN, FOREIGN_FORM)
 
 
 def _to_response(page: Page) -> Response:

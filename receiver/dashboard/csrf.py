@@ -1,8 +1,13 @@
-"""CSRF protection without a shared secret, so that any web process accepts a form that another has made. No I/O.
+"""Tell the dashboard's own forms from those of other sites (CSRF). No I/O.
 
-A form must repeat a random cookie, which other sites cannot read (a double-submit cookie). A sibling subdomain could
-set that cookie, so the browser's Sec-Fetch-Site must agree as well. Browsers send it over HTTPS and to localhost.
-Neither check needs the site's public address, which a proxy can hide.
+A form must have a token that is derived from a random cookie, which other sites cannot read (a double-submit cookie).
+So any process accepts a form that another has made. But a sibling subdomain, or another port of the same host, could
+set that cookie. Two further checks stop them:
+
+- The browser's Sec-Fetch-Site must agree. Browsers send it over HTTPS and to localhost.
+- If the pages have a password, the token cannot be derived without it.
+
+No check needs the site's public address, which a proxy can hide. In Django's admin, Django checks the forms instead.
 """
 
 from __future__ import annotations
@@ -12,28 +17,32 @@ import re
 import secrets
 from typing import TYPE_CHECKING, Final
 
-from orbit.page.access import CSRF_FIELD
-
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+FOREIGN_FORM: Final = "This form is from another site, or its cookie is missing. Open the page again, and repeat it."
+
+_FIELD: Final = "csrf"
 _COOKIE: Final = "receiver_dashboard_csrf"
-_TOKEN: Final = re.compile(r"[0-9a-f]{64}")
+# `http.cookies` would drop all cookies after one of another application that it cannot parse.
+_OWN_COOKIE: Final = re.compile(rf"(?:^|[;,])\s*{_COOKIE}=([0-9a-f]{{64}})")
 
 
-def token_for(cookies: Mapping[str, str]) -> str:
-    """Return the browser's token, or a new one, which no form has yet."""
-    token = cookies.get(_COOKIE, "")
-    return token if _TOKEN.fullmatch(token) else secrets.token_hex(32)
+class FormGuard:
+    """Guards the forms of the browser that has sent these `cookies`. `field` is what each form must send."""
 
+    def __init__(self, cookies: str, password: str = "") -> None:
+        found = _OWN_COOKIE.search(cookies)
+        self._cookie = found[1] if found else secrets.token_hex(32)
+        self.field = (_FIELD, hmac.new(password.encode(), self._cookie.encode(), "sha256").hexdigest())
 
-def cookie_with(token: str, *, is_https: bool) -> str:
-    """Return a value for Set-Cookie. It has no Path, so the browser takes the dashboard's, even behind a proxy."""
-    return f"{_COOKIE}={token}; HttpOnly; SameSite=Lax{'; Secure' if is_https else ''}"
+    def set_cookie(self, *, is_https: bool) -> str:
+        """Return a value for Set-Cookie. It has no Path, so the browser takes the dashboard's, even behind a proxy."""
+        return f"{_COOKIE}={self._cookie}; HttpOnly; SameSite=Lax{'; Secure' if is_https else ''}"
 
-
-def is_own_form(form: Mapping[str, str], headers: Mapping[str, str], token: str) -> bool:
-    """Return whether a POST comes from one of the dashboard's pages."""
-    if headers.get("sec-fetch-site") not in {None, "same-origin", "none"}:  # "none" is the user's own action
-        return False
-    return hmac.compare_digest(form.get(CSRF_FIELD, "").encode(), token.encode())
+    def admits(self, form: Mapping[str, str], headers: Mapping[str, str]) -> bool:
+        """Return whether a POST comes from one of the dashboard's pages."""
+        if headers.get("sec-fetch-site") not in {None, "same-origin", "none"}:  # "none" is the user's own action
+            return False
+        name, token = self.field
+        return hmac.compare_digest(form.get(name, "").encode(), token.encode())

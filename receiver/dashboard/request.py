@@ -46,8 +46,8 @@ class PageRequest:
 
     @property
     def wants_documents(self) -> bool:
-        """Whether the user has asked for payloads, results and messages. Addresses of earlier releases say `text`."""
-        return "documents" in self.fields or "text" in self.fields
+        """Whether the user has asked for payloads, results and messages."""
+        return "documents" in self.fields
 
 
 class Connections(NamedTuple):

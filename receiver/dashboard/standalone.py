@@ -14,7 +14,7 @@ from orbit.page.site import Site
 from orbit.runtime.monitor import alive
 from receiver.dashboard import results, site
 from receiver.dashboard.connections import connect
-from receiver.dashboard.served import CHANGE_LIMITS_S, to_page_request, to_response, view_timeout_s
+from receiver.dashboard.served import CHANGE_LIMITS_S, as_view, to_response, view_timeout_s
 from receiver.dashboard.snapshots import PageData
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from orbit.page.access import Access
     from orbit.page.site import Content
-    from orbit.runtime.monitor import Address, Page, Request
+    from orbit.runtime.monitor import Address, Page
     from receiver.dashboard.request import Connections, PageRequest
 
 MAX_CONCURRENT_REQUESTS: Final = 4
@@ -43,8 +43,7 @@ async def serve_pages(access: Access, variables: Mapping[str, str]) -> AsyncIter
         async with semaphore, connect(lambda: variables, user) as connections:
             yield connections
 
-    async def send_page(request: Request) -> Page:
-        page_request = to_page_request(request, access, _LINKS)
+    async def send_page(page_request: PageRequest) -> Page:
         connect_as_user = partial(connect_in_turn, page_request.user)
         within_s = view_timeout_s(page_request)
         if page_request.path in results.VIEWS:
@@ -53,7 +52,7 @@ async def serve_pages(access: Access, variables: Mapping[str, str]) -> AsyncIter
             page = await site.respond(page_request, connect_as_user, within_s)
         return to_response(page_request, page)
 
-    views = {f"/{path}": send_page for path in (*site.PATHS, *results.VIEWS)}
+    views = {f"/{path}": as_view(send_page, access, _LINKS) for path in (*site.PATHS, *results.VIEWS)}
     async with Site("receiver.dashboard", views).served(access, limits_s=CHANGE_LIMITS_S, probes=_PROBES) as bound:
         yield bound
 

@@ -22,7 +22,7 @@ from receiver.core.observe.survey import CHECKS_KEY, UNCONFIRMED_AGE_KEY
 from receiver.dashboard import results, site
 from receiver.dashboard.decisions import see_other
 from receiver.dashboard.request import Connections, PageRequest, Unavailable
-from receiver.dashboard.served import CHANGE_LIMITS_S, SENDING_S, to_page_request, to_response, view_timeout_s
+from receiver.dashboard.served import CHANGE_LIMITS_S, SENDING_S, as_view, to_response, view_timeout_s
 from receiver.dashboard.snapshots import PageData
 from receiver.embedded.node_client import EmbeddedNodeClient
 
@@ -93,8 +93,8 @@ class Dashboard:
 
     def views(self) -> dict[str, View]:
         """Return the function for each path."""
-        views: dict[str, View] = {f"/{path}": self._send_page for path in site.PATHS}
-        views |= {f"/{path}": self._send_own_page for path in results.VIEWS}
+        views = {f"/{path}": as_view(self._send_page, self._access, self._links) for path in site.PATHS}
+        views |= {f"/{path}": as_view(self._send_own_page, self._access, self._links) for path in results.VIEWS}
         if self._connections.settings.embedded:
             node = EmbeddedNodeClient(self._connections.settings)
             views |= {
@@ -105,21 +105,17 @@ class Dashboard:
             }
         return views
 
-    async def _send_own_page(self, request: Request) -> Page:
+    async def _send_own_page(self, page_request: PageRequest) -> Page:
         """These pages share cached reads with each other and with /readyz, so only their rendering may be paused."""
-        page_request = self._to_page_request(request)
         view = results.VIEWS[page_request.path](self._data, page_request)
         page, tabs = await asyncio.gather(site.respond_with(page_request, view), self._data.tabs.get())
         await self._share.rest()
         with self._share.step():
             return to_response(page_request, site.with_tabs(page, tabs))
 
-    async def _send_page(self, request: Request) -> Page:
-        return await self._share.run(self._make_page(self._to_page_request(request)))
-
-    def _to_page_request(self, request: Request) -> PageRequest:
-        page_request = to_page_request(request, self._access, self._links)
-        return replace(page_request, failed_attempts=self._monitor.tally.recent_totals.others)
+    async def _send_page(self, page_request: PageRequest) -> Page:
+        failed_attempts = self._monitor.tally.recent_totals.others
+        return await self._share.run(self._make_page(replace(page_request, failed_attempts=failed_attempts)))
 
     async def _make_page(self, page_request: PageRequest) -> Page:
         within_s = view_timeout_s(page_request)

@@ -45,14 +45,9 @@ def test_a_token_is_the_password_in_a_browser_and_the_bearer_token_of_a_program(
     assert TOKEN not in repr(access)
 
 
-def test_a_form_needs_the_token_and_a_field_that_only_its_holders_have_seen() -> None:
-    access, other_worker = Access(HERE, TOKEN), Access(Address("127.0.0.1", 9481), TOKEN)
+def test_the_name_beside_the_token_is_the_user() -> None:
     login = {"authorization": f"Basic {b64encode(f'Zoë:{TOKEN}'.encode()).decode()}"}
-    request = Request("/", {}, login, {"csrf": other_worker.csrf})
-    assert (access.refusal(request), user_of(request)) == (None, "Zoë")
-    assert access.refusal(Request("/", {}, {}, request.form)).status == 401
-    for form in ({}, {"csrf": TOKEN}, {"csrf": "é"}, {"csrf": Access(HERE, f"{TOKEN}s").csrf}):
-        assert access.refusal(Request("/", {"csrf": access.csrf}, login, form)).status == 403
+    assert (status(Access(HERE, TOKEN), **login), user_of(Request("/", {}, login))) == (200, "Zoë")
 
 
 def test_other_machines_need_a_token_that_nobody_can_guess() -> None:

@@ -284,7 +284,7 @@ async def test_a_search_finds_stored_rows_without_orbit(scene: Scene) -> None:
     await scene.refuse(99, FAILURE)
     scene.settings = replace(scene.settings, url="http://127.0.0.1:1")
     async with scene.served() as url, httpx.AsyncClient(base_url=url, timeout=30) as client:
-        assert "Personal Data" in (await client.get(f"find?id={likely_id(0)}&text=1")).raise_for_status().text
+        assert "Personal Data" in (await client.get(f"find?id={likely_id(0)}&documents=on")).raise_for_status().text
         assert FAILURE in (await client.get("find?id=order-4711")).raise_for_status().text
         assert (await client.get("find?id=unknown")).status_code == 503
 
@@ -308,7 +308,7 @@ async def test_it_works_on_a_phone_without_scripts_and_with_the_keyboard(scene: 
         for path in (
             "",
             "results",
-            f"find?id={likely_id(1)}&text=1",
+            f"find?id={likely_id(1)}&documents=on",
             f"find?id={likely_id(500)}",
             "find?id=x",
             "nowhere",
@@ -408,7 +408,7 @@ async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         for path in ("results", f"events?at=2999-01-01T00:00:00Z&id={likely_id(0)}", f"find?id={likely_id(-59)}"):
             assert "unreadable" in (await client.get(path)).raise_for_status().text, path
-        assert "cut off" in (await client.get(f"find?id={likely_id(59)}&text=1")).text
+        assert "cut off" in (await client.get(f"find?id={likely_id(59)}&documents=on")).text
         assert "unreadable" not in (await client.get(f"find?id={likely_id(-58)}")).text
 
 
@@ -421,7 +421,7 @@ async def test_controls_of_direction_reverse_nothing(
     await UncheckedStore(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
     await scene.refuse(99, f"{BIDI} afterwards")
     async with scene.served() as url, watched(chromium) as browser:
-        for path in (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}&text=1", "results"):
+        for path in (f"find?id={likely_id(70)}&documents=on", f"find?id={likely_id(71)}&text=1", "results"):
             await browser.open(f"{url}/{path}")
             assert "afterwards" in await browser.text()
             assert await browser.reversed_words() == []
@@ -435,7 +435,13 @@ async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(
     await UncheckedStore(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
     await scene.refuse(99, text)
     async with scene.served() as url, httpx.AsyncClient(base_url=url, trust_env=False) as client:
-        paths = (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}", "find?id=k", "results", "find?id=-a$b")
+        paths = (
+            f"find?id={likely_id(70)}&documents=on",
+            f"find?id={likely_id(71)}",
+            "find?id=k",
+            "results",
+            "find?id=-a$b",
+        )
         pages = [html.unescape((await client.get(path)).text) for path in paths]
     assert all(page.replace("\n", "").isprintable() for page in pages)
     assert json.dumps(text)[1:-1].replace("\x7f", "\\u007f") in pages[1]

@@ -54,8 +54,9 @@ async def test_buttons_need_their_option_the_token_and_a_form_of_the_page(desk):
             await client.post("/change", data=form, auth=None),
             await client.post("/change", data={name: value for name, value in form.items() if name != "csrf"}),
             await client.post("/change", data=form | {"note": "x" * 100_000}),
+            await client.post("/change", data=form, headers={"Sec-Fetch-Site": "same-site"}),
         ]
-        assert [one.status_code for one in refusals] == [403, 405, 401, 403, 413]
+        assert [one.status_code for one in refusals] == [403, 405, 401, 403, 413, 403]
         assert (await client.get("/change", params=form)).url.path == "/change", "a link only leads to the question"
         assert (await desk.task("letter")).status.state is DisplayState.WAITING
 

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.long
 
 APP = f"{jobs.__name__}:celery"
 KEYS = "RECEIVER_ENCRYPTION_KEYS"
-PAGES_OF_A_TASK = ("/task?documents=on&id=", "/find?only=1&text=1&id=", "/tasks/find?text=1&id=")
+PAGES_OF_A_TASK = ("/task?documents=on&id=", "/find?only=1&documents=on&id=", "/tasks/find?text=1&id=")
 UNFINISHED = (
     "SELECT 1 FROM receiver_outbox WHERE state = 'waiting' UNION SELECT 1 FROM orbit_tasks"
     " WHERE state IN ('WAITING', 'LEASED', 'RUNNING') UNION SELECT 1 FROM orbit_deliveries"

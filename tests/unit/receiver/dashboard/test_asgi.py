@@ -10,6 +10,7 @@ from fastapi import FastAPI, HTTPException
 
 from receiver import App
 from receiver.dashboard import asgi, asgi_app, site
+from receiver.dashboard.csrf import FormGuard
 
 COOKIE = "receiver_dashboard_csrf"
 
@@ -59,10 +60,11 @@ async def test_a_form_needs_its_cookie_and_its_own_origin_in_any_process():
     assert first.headers["Set-Cookie"].endswith("; HttpOnly; SameSite=Lax; Secure")
     assert "frame-ancestors 'none'" in first.headers["Content-Security-Policy"]
     assert first.headers["Cache-Control"] == "no-store"
-    token = first.cookies[COOKIE]
+    own_cookie = first.cookies[COOKIE]
+    _, token = FormGuard(f"{COOKIE}={own_cookie}").field
 
-    async def post(cookie=token, field=token, origin="same-origin", note=""):
-        headers = {"Cookie": f"{COOKIE}={cookie}", "Sec-Fetch-Site": origin}
+    async def post(cookie=own_cookie, field=token, origin="same-origin", note=""):
+        headers = {"Cookie": f"theme={{a b}}; {COOKIE}={cookie}", "Sec-Fetch-Site": origin}
         return (await mounted().post("/tasks/missing", data={"csrf": field, "note": note}, headers=headers)).status_code
 
     assert await post() == 404
