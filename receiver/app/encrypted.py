@@ -4,8 +4,8 @@ The stored payload is a JSON object whose only field has the ciphertext. The id 
 the handler version, so a task only goes to a worker that has the key.
 
 The encrypted result is wrapped with `build_result(TaskOutcome(), ...)`. That format of `receiver.flows.outcome` is
-meant for results with follow-up work, and is used here without any. The reason is that a receiver of release 0.6.0,
-which cannot decrypt, refuses the format, and so never passes a ciphertext to the application as if it were the value.
+meant for results with follow-up work, and is used here without any. A receiver that cannot decrypt refuses that format,
+and so never passes a ciphertext to the application as if it were the value.
 Stored tasks have this format and that of the payload, so fields may only be added to them.
 """
 

@@ -47,8 +47,8 @@ def version_for_queue(queue_name: str) -> str:
     If one handler runs the tasks of several queues, the version decides which workers get a task. A name that is too
     long for a version, or has other characters than a version allows, is hashed.
 
-    Stored tasks have these versions, so they may never change. The default queue has v1, which releases up to 0.4.0
-    gave to the tasks of all queues.
+    Stored tasks have these versions, so they may never change. The default queue has v1, as do the tasks of all
+    queues that were stored up to 0.4.0.
     """
     if queue_name == DEFAULT_QUEUE:
         return "v1"

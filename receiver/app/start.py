@@ -11,7 +11,6 @@ from orbit.protocol.http.permissions import Permission, with_option
 from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError, InvalidConfiguration, InvalidRequest, OrbitClient
 from orbit.terminal.lines import printable
-from receiver.core.setup.binding import none_if_unsupported
 from receiver.core.setup.subscribe import subscribe, with_subscription
 
 if TYPE_CHECKING:
@@ -37,7 +36,7 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
     and every result would be handled twice. Raises OrbitError, and InvalidConfiguration.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
-        granted = await _read_permissions(client)
+        granted = (await client.get_permissions()).permissions
         can_look_up = not settings.subscription_id and Permission.EVENTS_READ in granted
         needs_subscription = can_look_up and not (await client.list_subscriptions()).subscriptions
     needed: list[Permission] = list(_REQUIRED_PERMISSIONS)
@@ -75,7 +74,7 @@ async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
     switched_off = {task.name for task in app.tasks if task.ends_schedule}
     async with OrbitClient(settings.url, settings.credentials) as client:
         # An app without schedules need not have this permission, and then cannot look for old ones either.
-        if not wanted and Permission.SCHEDULES_MANAGE not in await _read_permissions(client, if_unknown=frozenset()):
+        if not wanted and Permission.SCHEDULES_MANAGE not in (await client.get_permissions()).permissions:
             return
         existing = await _list_schedules(client)
         for name, schedule in wanted.items():
@@ -118,12 +117,3 @@ async def _list_schedules(client: OrbitClient) -> dict[str, ScheduleSummary]:
         schedules |= {schedule.name: schedule for schedule in page.schedules}
         if not (after := page.next or None):
             return schedules
-
-
-async def _read_permissions(client: OrbitClient, if_unknown: frozenset[str] = frozenset(Permission)) -> frozenset[str]:
-    """Return the credential's permissions, or `if_unknown` if Orbit is too old to report them.
-
-    By default, all permissions are then assumed: Orbit will refuse the first request that lacks one.
-    """
-    answer = await none_if_unsupported(client.get_permissions())
-    return if_unknown if answer is None else frozenset(answer.permissions)

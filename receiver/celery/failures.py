@@ -120,7 +120,6 @@ def failure_outcome(error: Exception) -> dict[str, object]:
     traceback_text = "".join(traceback.format_tb(error.__traceback__))[-_MAX_TEXT_LENGTH:]
     # This is JSON within the payload's JSON, because an exception can have strings that Orbit refuses in a payload.
     described = json.dumps({"exception": exception, "traceback": traceback_text})
-    # A worker of 0.5.0 only knows `state` and `code`, and reports a WorkerLostError with them.
     return {"state": "FAILED", "code": "TASK_RAISED", "error": described}
 
 

@@ -316,9 +316,9 @@ async def change_queue(reader: TaskReader, request: PageRequest) -> Content | Pa
     if name not in reader.queues.names:
         raise InvalidValue("The queue", "is not known to any worker")
     if not (request.is_post and "confirmed" in request.fields):
-        # The page warns of workers of older releases, which do not obey a pause. They are the ones that send no name.
-        old_workers = [worker for worker in reader.queues.workers if not worker.name]
-        return Content("pause.html", {"name": name, "pauses": is_pause, "old_workers": len(old_workers)})
+        # A worker that does not describe itself does not obey the pause of a single queue.
+        unnamed = [worker for worker in reader.queues.workers if not worker.name]
+        return Content("pause.html", {"name": name, "pauses": is_pause, "unnamed_workers": len(unnamed)})
     change = reader.client.pause_queue if is_pause else reader.client.resume_queue
     action = "pause" if is_pause else "resume"
     _log_request(request, action, queue=name)

@@ -22,7 +22,7 @@ from orbit.page.site import Content, html_of, templates_of
 from orbit.protocol.errors import InvalidValue
 from orbit.runtime.monitor import Page
 from orbit.runtime.process.loop import cancelled_at_exit
-from orbit.sdk import HTTPError, InvalidRequest, OrbitError
+from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
 from receiver.core.observe.causes import explain_cause
 from receiver.core.quarantine.failure import NOT_KEPT
 from receiver.core.records.fence import is_paused
@@ -137,12 +137,12 @@ async def _run_view(connections: Connections, request: PageRequest) -> Content |
 
 def _error_page(request: PageRequest, error: Exception) -> Content:
     """Explain a failure. If it has interrupted a change, offer a form that repeats the request."""
-    if isinstance(error, HTTPError) and error.status in _CLIENT_ERRORS:
+    if isinstance(error, HTTPError) and error.code and error.status in _CLIENT_ERRORS:  # a proxy's answer has no code
         return _message_page("This cannot be done", error.message or "", HTTPStatus(error.status))
     text = str(error) or "The database or Orbit has not answered in time."
     if isinstance(error, OrbitError | DatabaseError):
         text = pages.describe_error(error)
-    if isinstance(error, HTTPError) and error.status == HTTPStatus.FORBIDDEN and not request.is_post:
+    if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED and not request.is_post:
         return _message_page("This needs a further permission", text, HTTPStatus.SERVICE_UNAVAILABLE)
     if not (request.is_post and "confirmed" in request.fields):
         return _message_page("The tasks cannot be read", text, HTTPStatus.SERVICE_UNAVAILABLE)

@@ -13,7 +13,6 @@ from receiver.celery.beat.status import BeatStore
 from receiver.core.records.access import RowReader
 from receiver.core.records.privileges import select_any
 from receiver.core.records.schema import receiver_outbox
-from receiver.core.setup.binding import none_if_unsupported
 from receiver.tracking.reader import QUERY_TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -31,8 +30,7 @@ async def read_tabs(connections: Connections) -> set[str]:
                 tabs.add("Flows")
             if await BeatStore(lanes, settings.scope, budget_s=QUERY_TIMEOUT_S).lease():
                 tabs.add("Schedules")
-            answer = await none_if_unsupported(client.get_permissions())
-            permissions = list(Permission) if answer is None else answer.permissions
+            permissions = (await client.get_permissions()).permissions
             if Permission.TASKS_READ in permissions:
                 tabs.add("Workers")
             if Permission.SCHEDULES_MANAGE in permissions and (await client.list_schedules(limit=1)).schedules:

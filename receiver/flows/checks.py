@@ -1,10 +1,10 @@
 """Poll the tasks that were submitted with `after=[keys]`, and release those that need not wait any longer.
 
 A member is normally counted by the transaction that stores its result. That misses it if the join is created later or
-at the same moment, if the receiver is of release 0.6.0, or if the member is never sent and so has no result. So a
-regular check creates the join of a new row, and looks the members up in the outbox and in the views. It reads them
-without locks, so it can miss a result that is just being stored. The next check finds that one: a row is checked again
-and again, with a backoff, for as long as it is blocked.
+at the same moment, or if the member is never sent and so has no result. So a regular check creates the join of a new
+row, and looks the members up in the outbox and in the views. It reads them without locks, so it can miss a result that
+is just being stored. The next check finds that one: a row is checked again and again, with a backoff, for as long as it
+is blocked.
 
 A row is *new* until its keys have been moved into its join.
 """

@@ -126,8 +126,7 @@ async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> N
 
     A cancellation only applies to rows that are older than it. So the join keeps the row's original time, `since`.
 
-    Committed cancellations also get a new time. Workers of release 0.6.0 need that, because they do not read the join's
-    time. It also keeps retention from deleting a cancellation before its task.
+    Committed cancellations also get a new time, which keeps retention from deleting them before their task.
     """
     await tx.execute(changes.NOTE_RELEASE, {"id": join.id, "since": since})
     for (queue_id,) in await tx.fetch(revocations.TRY_LOCK_OF_TASK, {"key": join.key, "since": since}):

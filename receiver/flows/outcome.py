@@ -5,10 +5,9 @@ canvas, and reports to chords. The worker only collects it, and puts it into the
 transaction that stores the result writes it; see `commit_hook`. Until then, none of it has happened. Its tasks already
 have their idempotency keys, so a replay writes the same tasks, whatever code it runs.
 
-A result with an outcome begins with the marker of `orbit.protocol.marker`, and has its END_TAG. The reason is older
-receivers: every release that knows Celery refuses a marked result whose format it does not know. So a receiver that
-cannot write an outcome never acknowledges it. For the same reason, unknown fields are refused. Stored results have this
-format, so it may only get further fields.
+A result with an outcome begins with the marker of `orbit.protocol.marker`, and has its END_TAG. A receiver refuses a
+marked result whose format or fields it does not know, so it never acknowledges an outcome that it cannot write. Stored
+results have this format, so it may only get further fields.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
         yield Problem(
             source="outbox",
             title=f"No worker has looked at a task with `after` for {span(flows.unchecked_s)}",
-            advice="Only `receiver work` of 0.7.0 or newer does so. Start it for the task's queue if none runs, and"
+            advice="Only `receiver work` does so. Start it for the task's queue if none runs, and"
             " otherwise read its log. Nothing is lost. To see the tasks:",
             command="receiver outbox list",
             section="ReceiverOutboxWaits",

@@ -115,7 +115,7 @@ def outbox_problems(outbox: OutboxSummary, *, late_s: float, other_senders: Sequ
         elif runtime_advice.embedded:
             advice = "Start `receiver work` if none runs, and otherwise read its log."
         else:
-            advice = "Check that a receiver of 0.3.0 or newer runs for their queue, and read its log."
+            advice = "Check that a receiver runs for their queue, and read its log."
         yield Problem(
             source="outbox",
             title=f"{_format_task_count(outbox.waiting)} not submitted yet, for up to {span(outbox.behind_s)}",

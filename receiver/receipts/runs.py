@@ -122,7 +122,7 @@ class Run:
     def check_can_have_receipt(self, used_by: str = "once") -> None:
         """Raise RuntimeError if a call cannot have a receipt now."""
         if self.task_key is None:
-            raise logged_error(f"{used_by} needs the task's key, which this Orbit does not send; upgrade it")
+            raise logged_error(f"{used_by} needs the task's key, but this task has none")
 
     def require_same_content(self, stored: str | None, given: str | None, call: str) -> None:
         """Raise Conflict if this call's content differs from that of the committed call with the same key.

@@ -12,7 +12,6 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -24,7 +23,7 @@ from orbit.protocol.http.celery import CeleryFailure
 from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import OVER
 from orbit.protocol.json.values import parse_key, parse_time
-from orbit.sdk import HTTPError
+from orbit.sdk import ErrorCode, HTTPError
 from orbit.sdk.task_ids import as_orbit_id, history_of
 from receiver.core.observe.find import last_task_event, summarize_event
 from receiver.core.records.access import RowReader, if_migrated
@@ -434,6 +433,6 @@ async def _read_audit_logs(reader: TaskReader, runs: Sequence[TaskSummary]) -> d
             if page := await reader.if_permitted(Permission.TASKS_MANAGE, reader.client.list_audit(run.task_id)):
                 entries_by_run[run.task_id] = page.entries
         except HTTPError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
+            if error.code != ErrorCode.NOT_FOUND:
                 raise
     return entries_by_run

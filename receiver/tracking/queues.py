@@ -94,7 +94,7 @@ class QueueDirectory:
     def is_unserved(self, name: str) -> bool:
         """Whether it is certain that no worker takes a queue's tasks.
 
-        A worker of an older release reports no queue names, so it may take any.
+        A worker that does not describe itself, such as a plain `WorkerConnection`, may take any queue's tasks.
         """
         return not self.workers_of(name) and all(worker.queue_names for worker in self.workers if not worker.draining)
 
@@ -121,5 +121,5 @@ class QueueDirectory:
             return "It needs a free worker that has its handler."
         if not self.is_unserved(name):
             # Either a worker names this queue, or one reports no names at all, and so may or may not serve it.
-            return None if self.workers_of(name) else "Only a worker of an older release may serve its queue."
+            return None if self.workers_of(name) else "Only a worker that names no queues may serve its queue."
         return "No worker knows a task with this name." if name == UNKNOWN_QUEUE and self.workers else NO_WORKER

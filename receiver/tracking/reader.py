@@ -19,7 +19,7 @@ from orbit.protocol.http.search import SearchTasks
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.http.workers import WorkerList
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import ErrorCode, HTTPError, OrbitError
+from orbit.sdk import ErrorCode, HTTPError
 from orbit.sdk.dashboard import search_tasks
 from receiver.core.observe.find import EventSummary
 from receiver.core.quarantine.rows import Quarantine
@@ -27,7 +27,6 @@ from receiver.core.records import view_sql
 from receiver.core.records.access import RowReader
 from receiver.core.records.outbox.states import RowState
 from receiver.core.records.queries import Queries
-from receiver.core.setup.binding import none_if_unsupported
 from receiver.flows.reading import FlowReader
 from receiver.flows.records.revocations import find_revocations
 from receiver.outbox.records.revocations import Revocation, Target, make_target
@@ -62,13 +61,6 @@ _REVOCATION_TTL_S: Final = 3 * 3600
 """Celery's default for how long a revoked id stays revoked."""
 
 T = TypeVar("T")
-
-
-class OrbitTooOld(OrbitError):
-    """A separate Orbit lacks the routes that the lists need."""
-
-    def __str__(self) -> str:
-        return "Orbit's nodes are older than 0.7.0, so they cannot list tasks in this way; upgrade them"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,7 +139,7 @@ class TaskReader:
     async def open(cls, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool) -> Self:
         """Ask for the queues, the workers and the database's time. `settings` must have their subscription."""
         now = await RowReader(lanes, {}, QUERY_TIMEOUT_S).now()
-        workers = await _none_if_denied(_list_workers(client))
+        workers = await _none_if_denied(client.list_workers())
         page = await client.list_queues()
         queue = next(queue for queue in page.queues if queue.queue_id == settings.credentials.queue_id)
         queues = QueueDirectory(workers or WorkerList(workers=[], queue_names={}), queue)
@@ -326,12 +318,6 @@ class TaskReader:
             status=decide_status(facts),
             facts=facts,
         )
-
-
-async def _list_workers(client: OrbitClient) -> WorkerList:
-    if (workers := await none_if_unsupported(client.list_workers())) is None:
-        raise OrbitTooOld
-    return workers
 
 
 async def _none_if_denied(call: Awaitable[T]) -> T | None:

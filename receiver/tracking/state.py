@@ -345,7 +345,7 @@ def _unfinished_status(run: FoundTask, facts: TaskFacts) -> TaskStatus:
     if task.state is TaskState.WAITING:
         effect = PossibleEffect.UNKNOWN if task.effect_uncertain else None
         return _not_started_status(_parse_time(run.available_at), Location.ORBIT, facts, effect)
-    where = f"It runs on {task.worker}." if task.worker else "It runs on a worker of an older release."
+    where = f"It runs on {task.worker}." if task.worker else "It runs on a worker without a name."
     if run.concurrency_key:
         where += f" It holds the concurrency key {run.concurrency_key}."
     if task.cancel_requested_at:

@@ -39,7 +39,7 @@ async def summarize(
         left_out=reader.left_out,
         results_failed_capped=any(group.is_capped for group in summary.failed_results),
     )
-    # A credential that may not count tasks got their fields in a later release.
+    # The order of the fields is stable, and depends on whether the credential may count tasks.
     return (tasks | lacking, results) if summary.has_counts else (lacking, tasks | results)
 
 

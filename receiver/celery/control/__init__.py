@@ -8,7 +8,7 @@ client     sends a command, and collects its replies
 database   the client's SQL, on a connection of its own
 listener   lets a worker poll for commands, and writes its replies
 node       executes a command with Celery's handlers
-peers      asks the running workers for their tasks, release and result backend
+peers      asks the running workers for their tasks and their result backend
 counting   counts the tasks that wait in a queue
 declared   the result of `queue_declare`, which has that count
 """

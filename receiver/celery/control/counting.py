@@ -38,10 +38,6 @@ if TYPE_CHECKING:
     from receiver.core.settings import ConsumeSettings
 
 COUNT_COMMAND: Final = "outbox_count_waiting"
-"""The sender also gives this name as the command's destination, which our workers treat as "all workers". A worker of
-0.6.0, which lacks the command, takes it for the name of another worker, and so ignores the command instead of logging
-an error.
-"""
 REPLY_TIMEOUT_S: Final = 2.0
 _POLL_INTERVAL_S: Final = 0.1
 
@@ -113,7 +109,7 @@ def _ask_worker(queue_name: str) -> int | None:
     # NotOffered means that the table of remote control is missing, or that the account may not use it.
     with suppress(NotOffered):
         for reply in celery.control.broadcast(
-            COUNT_COMMAND, {"queue": queue_name}, [COUNT_COMMAND], reply=True, timeout=REPLY_TIMEOUT_S
+            COUNT_COMMAND, {"queue": queue_name}, reply=True, timeout=REPLY_TIMEOUT_S, limit=1
         ):
             return next((answer.get("ok") for answer in reply.values()), None)
     return None

@@ -61,7 +61,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         return self._reply
 
     def handle_message(self, body: dict[str, Any], message: Any = None) -> object:
-        """kombu takes a command without a destination as addressed to all workers; see `counting.COUNT_COMMAND`."""
+        """A sender of 0.13.0 addresses all workers by the name of this command. Only that release needs this."""
         if body.get("destination") == [counting.COUNT_COMMAND]:
             body = body | {"destination": None}
         return super().handle_message(body, message)

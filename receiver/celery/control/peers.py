@@ -3,15 +3,14 @@
 Orbit does not say who its workers are, so they are asked by Celery's remote control. Only a running worker answers, so
 one that was killed is not counted. But silence proves nothing: a worker may be slow, or have remote control turned off.
 
-The query is Celery's command `registered` with a further argument. A worker of release 0.6.0 ignores that argument and
-replies with a list of its tasks, while a later one replies with a dict. So one reply says both what a worker runs and
-which release it has. Workers of other releases use this format too, so it may only be extended.
+The query is Celery's command `registered` with a further argument. Workers of the neighbouring releases use this format
+too, so it may only be extended.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 METHOD: Final = "registered"
 REPLY_TIMEOUT_S: Final = 1.0
@@ -22,14 +21,7 @@ _QUERY_ARGUMENTS: Final = {_MARKER_ARGUMENT: True, "taskinfoitems": ["_"]}
 """`taskinfoitems` names the attributes that Celery appends to each task's name. No task has `_`, so it appends none."""
 
 
-class IncompatibleWorkers(NamedTuple):
-    """The names of the workers that have one of our tasks, but not our backend. `old` ones have release 0.6.0."""
-
-    old: list[str]
-    with_other_backend: list[str]
-
-
-def find_incompatible_workers(celery: Any) -> IncompatibleWorkers:
+def find_with_other_backend(celery: Any) -> list[str]:
     """Query all running workers. This blocks, and raises what Celery's `broadcast` raises."""
     return parse_replies(
         celery.control.broadcast(METHOD, _QUERY_ARGUMENTS, reply=True, timeout=REPLY_TIMEOUT_S),
@@ -45,17 +37,15 @@ def build_reply(celery: Any, *, has_backend: bool) -> dict[str, object]:
     return {"tasks": sorted(_application_task_names(celery)), "has_backend": has_backend}
 
 
-def parse_replies(replies: Iterable[Mapping[str, object]], tasks: Collection[str]) -> IncompatibleWorkers:
-    """A worker that has none of these `tasks` belongs to another application."""
-    old, with_other_backend = set(), set()
+def parse_replies(replies: Iterable[Mapping[str, object]], tasks: Collection[str]) -> list[str]:
+    """Return the names of the workers without our backend. One with none of these `tasks` is another application's."""
+    with_other_backend = set()
     for reply in replies:
         for worker, answer in reply.items():
             match answer:
-                case list(worker_tasks) if any(name in tasks for name in worker_tasks):
-                    old.add(worker)
                 case {"has_backend": False, "tasks": list(worker_tasks)} if any(name in tasks for name in worker_tasks):
                     with_other_backend.add(worker)
-    return IncompatibleWorkers(sorted(old), sorted(with_other_backend))
+    return sorted(with_other_backend)
 
 
 def _application_task_names(celery: Any) -> set[str]:

@@ -237,7 +237,7 @@ def hand_back_versions(message: Message, *, commits_outcome: bool) -> str:
     the same place in the result has the versions of its handler and its payload.
 
     `commits_outcome` says that the task's state and next steps will commit together with the rows of its function.
-    That case and encryption have tags of their own, so that a receiver of 0.6.0, which knows neither, refuses them.
+    That case and encryption have tags of their own, which stored results have too, so they may never change.
     """
     if commits_outcome:
         return hand_backs.CELERY_WITH_END
@@ -334,7 +334,7 @@ def backend_version_of(queue: str) -> str:
 
 
 def require_our_backend(announcement: Submission, queue: str) -> Submission:
-    """Keep an announcement from the workers that would write to another result backend, as those of 0.6.0 do."""
+    """Keep an announcement from the workers that would write to another result backend."""
     return _with_version(announcement, backend_version_of(queue))
 
 

@@ -2,10 +2,9 @@
 
 The size matters, because MySQL's binary log has about ten copies of each payload.
 
-During a deploy, a worker of release 0.5.0 can get the message, and it does not call `with_defaults`. So a field is only
-left out if Celery fills in the same value in `task.request` by itself. It does not for the headers `stamps`,
-`timelimit` and `ignore_result`, or for the message's `properties`, so these always stay. Tasks that are already queued
-rely on the defaults here, so they may never change.
+A field is only left out if Celery fills in the same value in `task.request` by itself. It does not for the headers
+`stamps`, `timelimit` and `ignore_result`, or for the message's `properties`, so these always stay. Tasks that are
+already queued rely on the defaults here, so they may never change.
 """
 
 from __future__ import annotations
@@ -69,7 +68,7 @@ def with_defaults(message: Message) -> Message:
 
 
 def with_compression(message: Message) -> Message:
-    """Return a message as Celery sends it with `compression="zlib"`, which the workers of every release can read."""
+    """Return a message as Celery sends it with `compression="zlib"`."""
     is_binary = message["properties"]["body_encoding"] == "base64"
     # Leave a message alone if it is already compressed, or is text in another format than JSON. Decompression gives
     # bytes, and the decoder of such a format expects a str.

@@ -29,7 +29,7 @@ TIME_FIELD: Final = "sent_at"
 
 
 class FirstSent(NamedTuple):
-    """The key of the first task, and its sender's time in UTC. A message of 0.6.0 can lack both."""
+    """The key of the first task, and its sender's time in UTC. A message stored by 0.6.0 can lack both."""
 
     key: str | None
     at: datetime | None
@@ -78,9 +78,9 @@ def fields_for_new_message(headers: Mapping[str, Any], step_id: str) -> Mapping[
 
 
 def _first_key(message: Mapping[str, Any], key: str | None) -> str | None:
-    """Return the key of the first task, or None for a message of an old release that may be a later step."""
+    """Return the key of the first task, or None for a stored message without our fields that may be a later step."""
     if KEY_FIELD in message:
         return str(message[KEY_FIELD])
-    # Old releases wrote neither field. But a later step has a key that was derived from its parent, not a random one.
-    may_be_step_of_old_release = TIME_FIELD not in message and is_derived(key or "")
-    return None if may_be_step_of_old_release else key
+    # A later step has a key that was derived from its parent, not a random one.
+    may_be_later_step = TIME_FIELD not in message and is_derived(key or "")
+    return None if may_be_later_step else key

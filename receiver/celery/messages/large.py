@@ -3,11 +3,8 @@
 The sender writes the message in parts into the table `receiver_bodies`, and Orbit only gets a *reference* to these rows
 (the claim check pattern). A reference looks like a message without a body, so the dashboard can show its name and id.
 
-References share two handler names of their own, so that a worker of release 0.5.0, which cannot read them, never gets
-one.
-
-Of an announcement's `end`, the reference keeps a summary. Tasks that are already queued have this format, so it may
-only get further fields.
+References share two handler names of their own. Of an announcement's `end`, the reference keeps a summary. Tasks that
+are already queued have this format, so it may only get further fields.
 """
 
 from __future__ import annotations

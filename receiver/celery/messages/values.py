@@ -4,7 +4,7 @@ Normally, Celery's tracer gives the returned object itself to hooks, signals, th
 `exactly_once`, hooks and signals run after the commit, in an announcement. The value travels in the field `end` of that
 task's message.
 
-`end` has the value in a *primary* encoding that every release reads, normally that of `result_serializer`. If this may
+`end` has the value in a *primary* encoding, normally that of `result_serializer`. If this may
 lose something, as JSON does with a tuple, the field `exact` has a second encoding. Tasks that are already queued have
 this format, so fields may be added, but not changed or removed.
 """

@@ -25,8 +25,7 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
     try:
         return _run_encrypted(work, context.task_id) if encrypted.is_encrypted_run() else work()
     except Withdrawn as stop:
-        # A receiver of release 0.6.0 would refuse such a success. So it is limited to tasks that have called `once`: no
-        # such receiver runs an app with these tasks.
+        # This is limited to tasks that have called `once`. Any other task gets its review.
         if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.has_used_once():
             # The outcome is empty, because the receiver has nothing to write for Celery. The fields mark the result as
             # `continued`, so that the receiver does not take it for the task's real success.

@@ -236,8 +236,8 @@ def _read_outcomes(
     """Yield the id and Celery's meta dict of each of these members whose outcome agrees with `succeeded`.
 
     A member's outcome is stored in two rows, which differ in the column `part`. The chord's row is read first, because
-    it is kept until the chord ends, whatever `result_expires` says. A worker of 0.7.0 neither writes that row nor
-    corrects it after a retry, so the member's ordinary row (TASK_PART) is the fallback.
+    it is kept until the chord ends, whatever `result_expires` says. A chord that 0.7.0 has begun lacks that row, or
+    has a failure there that a retry has repaired. So the member's ordinary row (TASK_PART) is the fallback.
     """
     missing = set(ids)
     for part in (results.chord_copy_part(chord), results.TASK_PART):

@@ -11,7 +11,6 @@ A chord is stuck if its join is released, but the internal task with the join's 
 
 from __future__ import annotations
 
-from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -19,7 +18,7 @@ from msgspec.structs import replace
 from orbit.protocol.celery import ANNOUNCEMENTS
 from orbit.protocol.http.search import FOUND_MAX, SearchTasks
 from orbit.protocol.http.tasks import OVER, TaskState
-from orbit.sdk import HTTPError
+from orbit.sdk import ErrorCode, HTTPError
 from orbit.sdk.dashboard import search_tasks
 from receiver.core.records.access import RowReader
 from receiver.core.records.join_states import Join, JoinState, chord_join_id
@@ -122,9 +121,8 @@ async def list_internal_tasks(
         async for page in search_pages(client, search, limit):
             runs |= {run.task.task_id: run for run in page if run.task.state in states}
     except HTTPError as error:
-        # A receiver also works if its credentials lack the permission tasks:read, and with an Orbit server before
-        # release 0.8.0, which cannot list these tasks. `status` and the dashboard name that permission.
-        if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
+        # A receiver also works without the permission tasks:read. `status` and the dashboard name it.
+        if error.code != ErrorCode.PERMISSION_DENIED:
             raise
     return list(runs.values())
 

@@ -15,7 +15,7 @@ the JSON value `null`, and no STORE_VALUE follows.
 A receipt can have a *note*, by which a later attempt checks that it is making the same call. The note is a second row,
 written by the same INSERT. It can have the function's name, and the digest of `content`, an optional argument with the
 data that the call works on. A receipt's `step` is hexadecimal, and a note's begins with a hyphen, which sorts before
-all digits. So IS_RECEIPT can exclude the notes, and a worker of a release without notes never reads one.
+all digits. So IS_RECEIPT can exclude the notes.
 """
 # ruff: noqa: S608 - only constants are formatted
 

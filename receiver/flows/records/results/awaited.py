@@ -3,8 +3,7 @@
 A worker normally lets Orbit deliver a result later, in a batch, if nobody needs it at once. A worker that finds this
 row does not let the result be delayed. This module does no I/O, and does not import Celery.
 
-A hint needs no cleanup of its own. Pruning takes it for a piece that nothing refers to, and deletes it. So even workers
-of release 0.7.0 delete hints.
+A hint needs no cleanup of its own. Pruning takes it for a piece that nothing refers to, and deletes it.
 """
 # ruff: noqa: S608 - only constants are formatted
 

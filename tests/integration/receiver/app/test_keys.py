@@ -47,7 +47,7 @@ async def test_a_task_without_a_key_runs_each_time(shop):
 @pytest.mark.oceanbase
 @pytest.mark.parametrize("first", [defined().statement, lambda *given, key: outbox.task("charge", *given, key=key)])
 async def test_the_same_key_and_payload_are_one_task_whatever_the_options(shop, first):
-    """`outbox.task` writes the row that an app of 0.4.0 wrote."""
+    """`outbox.task` stores the payload's fields in their written order, as rows of 0.4.0 have them."""
     labels = {"a": "", "payload": "1", "recovery_safety": "北"}
     later = defined(max_attempts=3, payload_version="v2", labels=labels)
     await shop.commit(first({"b": "北", "a": [1, {"z": 0, "y": 0}]}, key="k"))
@@ -60,7 +60,7 @@ async def test_the_same_key_and_payload_are_one_task_whatever_the_options(shop, 
 async def test_the_order_of_members_does_not_make_another_payload(shop):
     await shop.commit(defined().statement({"b": 1, "a": 2}, key="k"))
     await shop.commit(defined(max_attempts=3).statement({"a": 2, "b": 1}, key="k"))
-    await shop.commit(outbox.task("charge", {"b": 1, "a": 2}, key="k"))  # as after a rollback to 0.4.0
+    await shop.commit(outbox.task("charge", {"b": 1, "a": 2}, key="k"))  # the stored form has them sorted
     assert await keys(shop) == ["k"]
 
 

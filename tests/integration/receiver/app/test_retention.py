@@ -7,10 +7,9 @@ from datetime import timedelta
 import pytest
 from msgspec import Raw
 
-from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import new_id
-from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask
+from orbit.sdk import OrbitClient, Resolution, ResolveTask
 from receiver.core.config.retention import Retention
 from receiver.core.records import event_sql
 from receiver.core.records.access import RowReader
@@ -18,7 +17,6 @@ from receiver.core.repair import RepairRefused
 from receiver.core.restore.fence import Fence
 from receiver.core.restore.loss import LossCheck
 from receiver.core.retention import horizon, removal, sweep
-from receiver.core.retention.requirements import find_unmet_requirements
 from receiver.core.retention.retention import RetentionJob
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.subscribe import with_subscription
@@ -380,14 +378,3 @@ async def test_the_start_and_doctor_name_all_that_is_missing(tmp_path, node, pla
     assert doctor.code == 1
     for said in (process.noise[-1], doctor.out):
         assert [word for word in ("queues:manage", "GRANT DELETE", "CREATE INDEX by_time") if word not in said] == []
-
-
-async def test_an_older_node_is_named(variables, monkeypatch):
-    async def unknown_route(_queue_id):
-        raise HTTPError(status=404, code="NOT_FOUND")
-
-    settings = load_consume_settings(variables)
-    async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn, name="test") as lane:
-        assert await find_unmet_requirements(client, lane) == []
-        monkeypatch.setattr(client, "get_removal", unknown_route)
-        assert ["too old" in one.what for one in await find_unmet_requirements(client, lane)] == [True]

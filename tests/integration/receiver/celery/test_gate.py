@@ -118,12 +118,12 @@ async def test_all_that_follows_from_an_id_that_is_used_again_runs(jobs, shop):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", ["this", "0.6.0"])
-async def test_all_that_follows_from_revoked_work_is_dropped_next_week(jobs, shop, release):
+@pytest.mark.parametrize("has_sent_at", [True, False], ids=["with sent_at", "stored without sent_at"])
+async def test_all_that_follows_from_revoked_work_is_dropped_next_week(jobs, shop, has_sent_at):
     await send_all(uses_of(jobs, "reminder-7"))
     await to_thread(jobs.app.control.revoke, "reminder-7")
     await hours_pass(shop, 7 * 24)
-    if release == "0.6.0":
+    if not has_sent_at:
         await shop.sql("UPDATE receiver_outbox SET request = JSON_REMOVE(request, '$.payload.sent_at')")
     await run_all(jobs, shop)
     assert set(jobs.lines("ran")) - {"-"} == {"sent by a body"}  # the application has sent this one only now

@@ -188,10 +188,10 @@ async def test_cancelling_a_chord_revokes_every_step_of_its_callback(site, shop)
     assert len(await shop.sql("SELECT 1 FROM receiver_joins")) == 1, "the unsent chord would look like a lost one"
 
 
-async def test_a_member_that_an_old_worker_has_repaired_gives_its_value(site, shop):
+async def test_a_repaired_member_gives_its_value_despite_a_stale_copy(site, shop):
     (last, request), failed = suspended(site), await site.ended(site.task(lambda: 1 / 0).s())
     await site.ended(watched(site, last))
-    # 0.7.0 stores the success of a retry, but leaves the chord's copy of the failure.
+    # As 0.7.0 has stored it: the success of a retry, beside the chord's copy of the failure.
     (failure,) = await shop.sql(f"SELECT HEX(content) AS content FROM receiver_results WHERE result_id = '{failed.id}'")
     stale = f"state = 'FAILURE', content = UNHEX('{failure['content']}')"
     await shop.sql(f"UPDATE receiver_results SET {stale} WHERE part <> ''")

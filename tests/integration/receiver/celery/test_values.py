@@ -135,7 +135,7 @@ def test_a_pickle_is_only_read_if_a_setting_names_it():
         values.decode_return_value(pickled, conf(accept_content=["json"]))
 
 
-def test_an_older_release_finds_its_own_form_and_a_replay_its_digest():
+def test_a_replay_finds_the_digest_of_an_end_that_was_stored_without_exact():
     message = {
         "headers": {"task": "values.give", "id": "an-id"},
         "body": "[[], {}, {}]",

@@ -283,7 +283,7 @@ async def test_only_a_cancellation_of_this_task_outlasts_its_release(flows):
     await flows.commit(cancel("last"))
     await flows.end("a")
     assert [await is_revoked(flows, key) for key in ("last", "later")] == [True, False]
-    await flows.sql("DELETE FROM receiver_joins")  # a worker of 0.6.0 does not read them
+    await flows.sql("DELETE FROM receiver_joins")  # the cancellation itself was renewed too
     assert [await is_revoked(flows, key) for key in ("last", "later")] == [True, False]
 
 

@@ -34,6 +34,6 @@ def test_a_worker_gets_the_message_that_was_sent(message):
     assert with_defaults(stored) == with_defaults(message) == message
 
 
-def test_a_worker_that_fills_nothing_in_has_the_same_request(message):
+def test_only_what_celery_takes_as_default_is_left_out(message):
     expected, request = vars(request_of(message)), request_of(without_defaults(message))
     assert {name: getattr(request, name) for name in expected} == expected

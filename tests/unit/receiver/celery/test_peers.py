@@ -13,12 +13,9 @@ def test_only_workers_with_one_of_our_tasks_and_without_our_backend_count():
         pass
 
     replies = [
-        {"old": ["shop.mail", "shop.removed"]},
-        {"old, of another application": ["blog.mail"]},
         {"with Redis": peers.build_reply(app, has_backend=False)},
         {"with Redis, of another application": {"tasks": ["blog.mail"], "has_backend": False, "later": 1}},
         {"like us": peers.build_reply(app, has_backend=True)},
-        {"like us": ["blog.mail"]},  # workers on one host can have the same name
         {"broken": {"error": "KeyError()"}},
     ]
-    assert peers.parse_replies(replies, {"shop.mail"}) == (["old"], ["with Redis"])
+    assert peers.parse_replies(replies, {"shop.mail"}) == ["with Redis"]
