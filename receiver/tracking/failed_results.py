@@ -7,7 +7,6 @@ from datetime import UTC
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.http.search import FOUND_MAX
-from receiver.core.records.access import if_migrated
 from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.tracking.state import shown_cause
 
@@ -30,14 +29,12 @@ class CauseDetails(NamedTuple):
 async def read_cause_details(reader: TaskReader) -> dict[str, CauseDetails]:
     """Return the details by `shown_cause`. Raises what `TaskReader` raises."""
     entries_by_cause: defaultdict[str, list[QuarantineEntry]] = defaultdict(list)
-    for entry in await if_migrated(reader.quarantine.list_open(2 * MAX_EVENTS)) or []:
+    for entry in await reader.quarantine.list_open(2 * MAX_EVENTS):
         entries_by_cause[shown_cause(entry.cause)].append(entry)
     chosen = [example for entries in entries_by_cause.values() for example in _choose_examples(entries)]
     examples = await reader.tasks_from_quarantine(chosen[:FOUND_MAX])
     return {
-        cause: CauseDetails(
-            _last_failure(entries, reader.now), [task for task in examples if task.status.cause == cause]
-        )
+        cause: CauseDetails(_last_failure(entries), [task for task in examples if task.status.cause == cause])
         for cause, entries in entries_by_cause.items()
     }
 
@@ -47,7 +44,7 @@ def _choose_examples(entries: Sequence[QuarantineEntry]) -> list[QuarantineEntry
     return [by_handler[handler] for handler in sorted(by_handler)[:MAX_EXAMPLES]]
 
 
-def _last_failure(entries: Sequence[QuarantineEntry], now: datetime) -> datetime | None:
-    # During a request, `last_seen_at` can be the end of a worker's lease.
-    times = (min(now, entry.last_seen_at.replace(tzinfo=UTC)) for entry in entries if not entry.is_retry_requested)
+def _last_failure(entries: Sequence[QuarantineEntry]) -> datetime | None:
+    # `last_seen_at` is not exact during a request; see `receiver.core.records.previous_release`.
+    times = (entry.last_seen_at.replace(tzinfo=UTC) for entry in entries if not entry.is_retry_requested)
     return max(times, default=None)

@@ -349,5 +349,5 @@ def _entry_fields(entry: QuarantineEntry) -> Members:
     return {
         name: word(format_time(value) if isinstance(value, datetime) else str(value))
         for name, value in entry._asdict().items()
-        if value is not None and name not in {"message", "retry"}
+        if value is not None and name not in {"message", "retry", "is_retry_requested", "is_unknown_type"}
     }

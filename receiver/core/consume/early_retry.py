@@ -8,9 +8,9 @@ There are four mechanisms:
 2. Probing. Periodically, one failed event of each cause is read from Orbit and tried without a delivery, which uses no
    attempt either. If it is stored, the other deliveries with that cause are made due.
 
-3. Taking over. During a deploy, a process of the older release refuses results of a new task type, and Orbit may send
-   them to it again and again. So a process that knows the type does not wait for a delivery: it finds them in the
-   quarantine and stores them. Whoever gets the delivery later acknowledges a duplicate.
+3. Taking over. During a deploy, a process with the application's earlier code refuses results of a new task type, and
+   Orbit may send them to it again and again. So a process that knows the type does not wait for a delivery: it finds
+   them in the quarantine and stores them. Whoever gets the delivery later acknowledges a duplicate.
 
 4. Requests. An operator can request a retry; see `receiver.core.repair.results`. A worker takes a lease on the request,
    so that no other runs the same failing function. If it dies, another takes the request later. That an event is stored
@@ -40,17 +40,18 @@ from receiver.core.consume.reporting import ExceptionFields, report_stored
 from receiver.core.inbox.attempts import RETRYING
 from receiver.core.inbox.decision import Acknowledge
 from receiver.core.inbox.entry import Entry as QueueEntry
-from receiver.core.inbox.outcome import EventRefused, HandlerFailed, NoRoute, Outcome, Undecided
+from receiver.core.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.core.quarantine.refusal import DISCARDED, RefusedEvent, UnparsedEvent
 from receiver.core.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
-from receiver.core.records.access import if_migrated
+from receiver.core.quarantine.rows import CALL_S
+from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.previous_release import Adopter
 from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.repair import reports
 from receiver.core.repair.discards import discard_events
 from receiver.core.repair.redelivery import make_due
 from receiver.core.repair.results import finish_discards
 from receiver.core.restore.deliveries import discarded_in_orbit, fetch_events
-from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from typing import Never
@@ -80,8 +81,7 @@ _log: Final = get_logger("receiver.consume.early_retry")  # users' filters know 
 class EarlyRetry:
     """Retries one receiver's failed events before their next attempt is due.
 
-    The tries use the receiver's own queue, so its limit on concurrency holds. An older Orbit refuses to list failed
-    deliveries or to make them due. No harm is done, because it does not delay them either.
+    The tries use the receiver's own queue, so its limit on concurrency holds.
     """
 
     def __init__(
@@ -100,6 +100,7 @@ class EarlyRetry:
         self._queue = queue
         self._tally = tally
         self._admission = admission
+        self._adopter = Adopter(RowReader(quarantine.lane, quarantine.scope, CALL_S), admission.check)
         self._exception_fields = ExceptionFields()
         self._may_discard = True
         self._requests_for_others: set[str] = set()
@@ -141,6 +142,7 @@ class EarlyRetry:
                 # After an error, the request stays in the quarantine for a later round. Nothing is logged here,
                 # because other parts of the process report an outage, a restore or a missing table.
                 with suppress(DatabaseError, OrbitError):
+                    await self._adopter.adopt()
                     await self._process_requests(draining)
 
     @watched("take-over")
@@ -163,14 +165,12 @@ class EarlyRetry:
         """
         if not delivery_ids:
             return set()
+        await self._adopter.adopt()
         # The quarantine keeps about MAX_EVENTS events, but can exceed that a little, so the limit leaves room.
         delivery_by_event = {
             entry.event_id: entry.delivery_id
             for entry in await self._quarantine.list_open(2 * MAX_EVENTS)
-            # `NoRoute` is the exception for an unknown task type. It is recognised by the text of `detail`, which
-            # begins with the exception's class in all releases. A new column would not do, because the older release
-            # that writes these rows would not fill it.
-            if entry.delivery_id in delivery_ids and entry.event_id and entry.detail.startswith(NoRoute.__name__)
+            if entry.delivery_id in delivery_ids and entry.event_id and entry.is_unknown_type
         }
         if not delivery_by_event:
             return set()
@@ -213,8 +213,7 @@ class EarlyRetry:
     async def _probe_causes(self) -> bool:
         """Try one event of each cause, each in its own transaction. Return whether failed deliveries were waiting."""
         # Orbit returns one group for each cause, with the id of one of its events.
-        failures = await none_if_unsupported(self._client.list_failures(self._subscription_id))
-        all_groups = failures.causes if failures else []
+        all_groups = (await self._client.list_failures(self._subscription_id)).causes
         if any(group.cause == DISCARDED for group in all_groups):
             await self._finish_discards()
         groups = [group for group in all_groups if group.waiting and group.cause not in {DISCARDED, RETRYING}]

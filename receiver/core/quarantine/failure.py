@@ -20,10 +20,7 @@ from receiver.core.handler.hand_backs import CELERY_ENCRYPTED, handed_back_versi
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
-NOT_KEPT: Final = (
-    "No exception is stored for this failure. A receiver stores the next one if `receiver migrate` has run, and its"
-    " account has SELECT, INSERT and UPDATE on receiver_failures."
-)
+NOT_KEPT: Final = "No exception is stored for this failure. A receiver stores the next one."
 
 _CIPHERTEXT: Final = re.compile(rf'"{ENCRYPTED}":"[0-9a-f]{{8}}:')
 _CAUSED: Final = "\n\nThe above exception was the direct cause of the following exception:\n\n"

@@ -8,8 +8,7 @@ from __future__ import annotations
 import hashlib
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
@@ -18,7 +17,7 @@ from orbit.protocol.json.values import parse_id, parse_key
 from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.core.inbox.outcome import EventConflict, HandlerFailed, Outcome
 from receiver.core.quarantine.failure import Failure, describe_failure
-from receiver.core.records.quarantine import MAX_DETAIL, RETRY_NOTE, RETRY_NOTE_COUNT
+from receiver.core.records.previous_release import MAX_DETAIL
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -54,8 +53,7 @@ class RefusedEvent:
     After an event conflict, `recorded_sha256` is the digest of the stored event with the same id.
 
     `failure` describes the handler's exception. If the body of a Celery task has raised it, `message` has its text for
-    the quarantine's own row, where lists and older releases read it. Both can contain the user's data, so they are
-    never logged.
+    the quarantine's own row, where lists read it. Both can contain the user's data, so they are never logged.
     """
 
     delivery_id: str
@@ -70,6 +68,7 @@ class RefusedEvent:
     handler: str | None = None
     message: str | None = field(default=None, repr=False)
     failure: Failure | None = field(default=None, repr=False)
+    is_unknown_type: bool = False
 
     @classmethod
     def from_error(cls, delivery_id: str, event: Event | UnparsedEvent, reason: Outcome, error: Exception) -> Self:
@@ -98,6 +97,7 @@ class RefusedEvent:
             handler=handler,
             message=message,
             failure=failure,
+            is_unknown_type=isinstance(error, HandlerFailed) and error.unknown_type,
         )
 
     @property
@@ -112,19 +112,10 @@ class RefusedEvent:
         return (f"{first_line}\n{self.message}" if self.message else first_line)[:MAX_DETAIL]
 
 
-class RetryNote(NamedTuple):
-    """When an operator has last asked for a retry, and how often the event had failed until then."""
-
-    at: datetime
-    failures: int
-
-
-def split_detail(stored: str) -> tuple[str, str | None, RetryNote | None]:
-    """Return the first line of the column `detail`, the exception's message, and the retry note."""
-    text, _, note = stored.partition(RETRY_NOTE)
-    detail, _, message = text.partition("\n")
-    at, _, failures = note.partition(RETRY_NOTE_COUNT)
-    return detail, message or None, RetryNote(datetime.fromisoformat(at), int(failures)) if note else None
+def split_detail(stored: str) -> tuple[str, str | None]:
+    """Return the first line of the column `detail`, and the exception's message."""
+    detail, _, message = stored.partition("\n")
+    return detail, message or None
 
 
 def delivery_cause(reason: Outcome, detail: str) -> str:

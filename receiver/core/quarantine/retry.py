@@ -46,7 +46,7 @@ async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id:
     except (InvalidJSON, InvalidValue) as error:
         raise InvalidEvent(str(error)) from None
     applied = await queue.apply(event, deadline=lease_clock.now() + RETRY_TIMEOUT_S, is_requested=True)
-    # If an older release refused the event as invalid, this one may have stored it with another digest.
+    # An entry that was refused as invalid has the digest of its raw text, which can differ from the parsed event's.
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)
     return applied

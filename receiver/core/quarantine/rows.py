@@ -8,21 +8,20 @@ digest.
 from __future__ import annotations
 
 import dataclasses
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from orbit.mysql.errors import DENIED, NO_SUCH_TABLE, NotCommitted
 from orbit.protocol import marker
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.quarantine.failure import Failure
 from receiver.core.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
-from receiver.core.records import failures, quarantine, view_sql
+from receiver.core.records import failures, quarantine, retries, view_sql
 from receiver.core.records.access import LONG_AGO, RowReader, keyset_pages
+from receiver.core.records.previous_release import both_forms
 from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
 
 if TYPE_CHECKING:
@@ -31,13 +30,11 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.mysql.statement import Statement
+    from orbit.mysql.statement import Parameter, Statement
     from orbit.mysql.transaction import Transaction
-    from receiver.core.quarantine.refusal import RefusedEvent, RetryNote
+    from receiver.core.quarantine.refusal import RefusedEvent
 
 CALL_S: Final = 5.0
-DENIED_PAUSE_S: Final = 10.0
-"""How long no exception is written after MySQL has denied that, because each denial costs the lane its connection."""
 
 _BODY_MARK: Final = f'"{marker.KEY}":'
 """A text that occurs in the result event of each `exactly_once` task. Other events can have it too."""
@@ -50,11 +47,18 @@ class QuarantineFull(Exception):
         return f"the quarantine already has {MAX_EVENTS} events that wait for a person"
 
 
+class RetryNote(NamedTuple):
+    """When an operator has last asked for a retry, and how often the event had failed until then."""
+
+    at: datetime
+    failures: int
+
+
 class QuarantineEntry(NamedTuple):
     """A quarantine row without the event's text. The fields are in the order in which they are printed.
 
     The `recorded_` fields describe the stored event with which the refused one conflicts. `key` and `handler` are the
-    task's idempotency key and name. `times_seen` counts the refusals, and is 0 while a retry is requested.
+    task's idempotency key and name. `times_seen` counts the refusals.
 
     `message` is the text of the task's exception. It can contain the user's data, so only a page that shows the task's
     arguments may show it.
@@ -76,11 +80,10 @@ class QuarantineEntry(NamedTuple):
     handler: str | None
     message: str | None = None
     retry: RetryNote | None = None
-
-    @property
-    def is_retry_requested(self) -> bool:
-        """Whether an operator has asked the workers to retry the event. This is also possible after a discard."""
-        return self.times_seen == 0 and self.state is not QuarantineState.STORED
+    is_retry_requested: bool = False
+    """Whether an operator has asked the workers to retry the event. This is also possible after a discard."""
+    is_unknown_type: bool = False
+    """Whether the process that has last refused the event had no function for its task."""
 
     @property
     def has_retry_failed(self) -> bool:
@@ -112,29 +115,24 @@ class Quarantine:
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._rows = RowReader(lane, self.scope, CALL_S)
         self._fetch = self._rows.fetch
-        self._denied_until = 0.0
 
     async def keep(self, refused: RefusedEvent, *, even_if_full: bool = False) -> None:
         """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull.
 
-        Its exception is stored too, if `receiver_failures` can be used.
+        This also stores its exception, and ends a request for its retry.
         """
-        write_entry = partial(self._write_entry, refused=refused, even_if_full=even_if_full)
+        row_key = {**self.scope, "delivery_id": refused.delivery_id}
+        record_refusal = retries.RECORD_UNKNOWN_TYPE if refused.is_unknown_type else retries.RECORD_REFUSAL
 
-        async def write_both(tx: Transaction) -> None:
-            await self._write_failure(tx, refused, reused_id=await write_entry(tx))
+        async def work(tx: Transaction) -> None:
+            async with both_forms(tx, self.scope, [refused.delivery_id]):
+                await self._write_entry(tx, refused, even_if_full=even_if_full)
+                await tx.execute(record_refusal, row_key)
+            if (failure := refused.failure) is not None:
+                texts = {"detail": refused.stored_detail, "message": failure.message, "traceback": failure.traceback}
+                await tx.execute(failures.WRITE, {**row_key, **texts})
 
-        if time.monotonic() >= self._denied_until:
-            try:
-                await self.lane.run(write_both, budget_s=CALL_S)
-            except NotCommitted as error:
-                if error.errno in DENIED:
-                    self._denied_until = time.monotonic() + DENIED_PAUSE_S
-                elif error.errno != NO_SUCH_TABLE and error.kind.is_transient:
-                    raise
-            else:
-                return
-        await self.lane.run(write_entry, budget_s=CALL_S)
+        await self.lane.run(work, budget_s=CALL_S)
 
     async def keep_again(self, entry: QuarantineEntry, refused: RefusedEvent) -> None:
         """Record why an operator's retry has failed. This ends a request, and a discarded event stays discarded."""
@@ -143,8 +141,7 @@ class Quarantine:
             refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")
         await self.keep(refused, even_if_full=True)
 
-    async def _write_entry(self, tx: Transaction, refused: RefusedEvent, *, even_if_full: bool) -> str | None:
-        """Write the quarantine's row. If it has taken the row of another delivery, return that delivery's id."""
+    async def _write_entry(self, tx: Transaction, refused: RefusedEvent, *, even_if_full: bool) -> None:
         row_key = {**self.scope, "delivery_id": refused.delivery_id}
         recorded_event_id, recorded_sha256 = await self._find_conflicting_event(tx, refused)
         refusal_columns = {
@@ -155,8 +152,7 @@ class Quarantine:
             "recorded_sha256": recorded_sha256,
         }
         if (await tx.execute(quarantine.RECORD_REPEAT, {**row_key, **refusal_columns})).rowcount:
-            return None  # the delivery already has an entry with this very event, which is now updated
-        reused_id: str | None = None
+            return  # the delivery already has an entry with this very event, which is now updated
         is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self.scope))[0][0] >= MAX_EVENTS
         # The delivery can still have a row, with an event of another digest. ADD overwrites that, and needs no
         # room.
@@ -165,18 +161,12 @@ class Quarantine:
             reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self.scope)
             if reusable is None:
                 raise QuarantineFull
-            (reused_id,) = reusable
-            await tx.execute(quarantine.REUSE, {**row_key, "delivery_id": reused_id, "new_id": refused.delivery_id})
-        ids = {"event_id": refused.event_id, "task_id": refused.task_id}
-        await tx.execute(quarantine.ADD, {**row_key, **refusal_columns, **ids, "event": refused.text})
-        return reused_id
-
-    async def _write_failure(self, tx: Transaction, refused: RefusedEvent, reused_id: str | None) -> None:
-        if reused_id is not None:
-            await tx.execute(failures.REUSE, {**self.scope, "delivery_id": reused_id, "new_id": refused.delivery_id})
-        if (failure := refused.failure) is not None:
-            texts = {"detail": refused.stored_detail, "message": failure.message, "traceback": failure.traceback}
-            await tx.execute(failures.WRITE, {**self.scope, "delivery_id": refused.delivery_id, **texts})
+            move = {**self.scope, "delivery_id": reusable[0], "new_id": refused.delivery_id}
+            await tx.together((quarantine.REUSE, move), (failures.REUSE, move), (retries.REUSE, move))
+        event_columns = {"event_id": refused.event_id, "task_id": refused.task_id, "event": refused.text}
+        await tx.together(
+            (quarantine.ADD, {**row_key, **refusal_columns, **event_columns}), (retries.FORGET_NOTE, row_key)
+        )
 
     async def _find_conflicting_event(self, tx: Transaction, refused: RefusedEvent) -> tuple[str | None, str | None]:
         if refused.reason is Outcome.VERSION_CONFLICT:
@@ -303,24 +293,24 @@ class Quarantine:
         The fence must be read, because a failure on half-restored tables is no reason to give a result up.
         """
         require_fence(tx)
-        await tx.execute(quarantine.DISCARD, {**self.scope, "ids": list(delivery_ids)})
+        chosen = {**self.scope, "ids": list(delivery_ids)}
+        async with both_forms(tx, self.scope, delivery_ids):
+            await tx.together((quarantine.DISCARD, chosen), (retries.END_REQUESTS, chosen))
 
     async def reopen(self, event_id: str) -> None:
         await self._execute(quarantine.REOPEN, event_id=event_id)
 
     async def request_retry(self, delivery_ids: Collection[str]) -> None:
         """Ask the workers to try these events once more. Repeating a pending request adds no further try."""
-        if delivery_ids:
-            await self._execute(quarantine.REQUEST_RETRY, ids=list(delivery_ids))
+        await self._change_retries(retries.REQUEST, delivery_ids, pending=1)
 
     async def note_retry(self, delivery_ids: Collection[str]) -> None:
         """Record that an operator has asked for a retry which Orbit carries out."""
-        if delivery_ids:
-            await self._execute(quarantine.NOTE_RETRY, ids=list(delivery_ids))
+        await self._change_retries(retries.REQUEST, delivery_ids, pending=0)
 
     async def requested_retries(self) -> AsyncIterator[str]:
         """Yield the deliveries for which a retry is requested, unless a worker has taken the request."""
-        async for page in self._rows.pages(quarantine.RETRY_REQUESTS, MAX_EVENTS):
+        async for page in self._rows.pages(retries.FREE_REQUESTS, MAX_EVENTS):
             for (delivery_id,) in page:
                 yield delivery_id
 
@@ -333,9 +323,10 @@ class Quarantine:
         """
 
         async def work(tx: Transaction) -> bool:
-            taken = await tx.execute(
-                quarantine.TAKE_REQUEST, {**self.scope, "delivery_id": delivery_id, "lease_s": lease_s}
-            )
+            async with both_forms(tx, self.scope, [delivery_id]):
+                taken = await tx.execute(
+                    retries.TAKE_REQUEST, {**self.scope, "delivery_id": delivery_id, "lease_s": lease_s}
+                )
             await check(tx)
             return bool(taken.rowcount)
 
@@ -343,7 +334,7 @@ class Quarantine:
 
     async def end_request(self, delivery_id: str) -> None:
         """Record that a request is carried out. After a refusal, `keep` does that."""
-        await self._execute(quarantine.END_REQUEST, delivery_id=delivery_id)
+        await self._change_retries(retries.END_REQUESTS, [delivery_id])
 
     async def accept(self, delivery_id: str, sha256: str) -> None:
         """Replace an entry's digest with the digest of the event in the inbox, so that the entry counts as stored.
@@ -352,16 +343,33 @@ class Quarantine:
         """
         await self._execute(quarantine.SET_DIGEST, delivery_id=delivery_id, event_sha256=sha256)
 
-    async def _execute(self, statement: Statement, **parameters: str | list[str]) -> None:
+    async def _change_retries(
+        self, statement: Statement, delivery_ids: Collection[str], **parameters: Parameter
+    ) -> None:
+        async def work(tx: Transaction) -> None:
+            async with both_forms(tx, self.scope, delivery_ids):
+                await tx.execute(statement, {**self.scope, "ids": list(delivery_ids), **parameters})
+
+        if delivery_ids:
+            await self.lane.run(work, budget_s=CALL_S)
+
+    async def _execute(self, statement: Statement, **parameters: str) -> None:
         await self.lane.run(lambda tx: tx.execute(statement, {**self.scope, **parameters}), budget_s=CALL_S)
 
 
 def _entry_from_row(row: Sequence[Any]) -> QuarantineEntry:
-    """A row has the fields up to `recorded_sha256`, and then the start of the event's JSON."""
-    *columns, event_start = row
+    """A row has the fields up to `recorded_sha256`, the start of the event's JSON, and the columns of its retry."""
+    *columns, event_start, requested_at, refusals, pending, unknown_type = row
     *_, key, handler = read_identifiers(event_start.rstrip(",") + "}")
-    entry = QuarantineEntry._make((*columns, key, handler, None, None))
-    detail, message, retry = split_detail(entry.detail)
+    entry = QuarantineEntry(*(*columns, key, handler))
+    state = QuarantineState(entry.state)
+    detail, message = split_detail(entry.detail)
     return entry._replace(
-        state=QuarantineState(entry.state), reason=Outcome(entry.reason), detail=detail, message=message, retry=retry
+        state=state,
+        reason=Outcome(entry.reason),
+        detail=detail,
+        message=message,
+        retry=None if requested_at is None else RetryNote(requested_at, refusals),
+        is_retry_requested=bool(pending) and state is not QuarantineState.STORED,
+        is_unknown_type=bool(unknown_type),
     )

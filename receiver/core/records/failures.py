@@ -1,8 +1,7 @@
 """The SQL of `receiver_failures`: the handler's latest exception for a row of the quarantine, under the same key.
 
-Older releases change and delete rows of the quarantine without knowing this table. So a row here repeats the `detail`
-that it explains, and only counts while the quarantine still has that. Pruning deletes the *orphans*, whose row in the
-quarantine is gone.
+A row here repeats the `detail` that it explains, and only counts while the quarantine still has that, because a later
+refusal may have no exception. Pruning deletes the *orphans*, whose row in the quarantine is gone.
 
 A transaction locks the quarantine's row first.
 """
@@ -11,7 +10,7 @@ A transaction locks the quarantine's row first.
 from typing import Final
 
 from receiver.core.records.access import sql
-from receiver.core.records.quarantine import DETAIL_WITHOUT_NOTE
+from receiver.core.records.previous_release import DETAIL, MAX_DETAIL
 
 _WHERE_DELIVERY: Final = "WHERE $scope AND delivery_id = $delivery_id"
 _QUARANTINED: Final = (
@@ -32,7 +31,7 @@ REUSE: Final = sql(
 """Empty a row, and let it follow the quarantine's row to `$new_id`. So this table stays as small, without DELETE."""
 READ: Final = sql(
     f"SELECT message, traceback FROM receiver_failures AS f {_WHERE_DELIVERY}"
-    f" AND EXISTS ({_QUARANTINED} AND {DETAIL_WITHOUT_NOTE.format('q.')} = {DETAIL_WITHOUT_NOTE.format('f.')})"
+    f" AND EXISTS ({_QUARANTINED} AND LEFT({DETAIL}, {MAX_DETAIL}) = LEFT(f.detail, {MAX_DETAIL}))"
 )
 PAGE: Final = sql(
     f"SELECT delivery_id, failed_at, IF(EXISTS ({_QUARANTINED}), NULL, LENGTH(message) + LENGTH(traceback))"

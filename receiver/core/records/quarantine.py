@@ -11,17 +11,7 @@ The state is computed. An event counts as stored when the inbox has it with the 
 after it has arrived again and was stored. The receiver's account cannot delete rows. When the table is full, a new
 event takes the row of an event that is stored. The row of a discarded event is the record of that decision, so it
 stays, and does not count towards the limit. There can be many such rows, so the queries skip them with the indexes
-`by_state` and `by_event`, if the table has these.
-
-A row also holds an operator's *request* that a worker retries its event. No column is reserved for that:
-
-- An open row with a request has `times_seen = 0`.
-- A discarded row with a request has the largest possible `discarded_at`. So it stays discarded for deliveries, replays
-  and older releases, no retention removes it, and `by_state` finds it among any number of others.
-- The worker that takes a request sets `last_seen_at` to the end of its lease.
-- The next refusal ends the request, and so does a discard.
-- The last line of `detail` is then the *retry note*: when the last request was made, and after how many refusals. It
-  outlasts the request, and `times_seen` goes on from its number. An older release drops it at the next refusal.
+`by_state` and `by_event`.
 
 Locks are taken in this order: a discard locks its row here before it inserts into the outbox the task that reports the
 failure to Celery. Pruning locks a task's events and views before its rows here.
@@ -33,20 +23,13 @@ from typing import Final, NamedTuple
 
 from orbit.mysql.statement import Statement
 from receiver.core.records.access import sql
+from receiver.core.records.previous_release import DETAIL, LAST_SEEN_AT, TIMES_SEEN
 
 MAX_EVENTS: Final = 1000
 """How many events are kept for each receiver name and queue. Each has at most 512 KiB.
 
 Receivers that refuse events at the same time can exceed the limit by one each.
 """
-
-RETRY_NOTE: Final = "\n\tRetry requested at "
-"""How the retry note begins. No message of an exception has a tab. Stored rows have these texts, so they must stay."""
-RETRY_NOTE_COUNT: Final = " after refusal "
-MAX_DETAIL: Final = 430
-"""The characters of `detail` before the note, which has the rest of the column's 500."""
-DETAIL_WITHOUT_NOTE: Final = f"LEFT(SUBSTRING_INDEX({{0}}detail, '{RETRY_NOTE}', 1), {MAX_DETAIL})"
-"""Format it with the prefix of the column."""
 
 HAS_RESULT_OF_TASK: Final = sql(
     "SELECT 1 FROM receiver_quarantine WHERE queue_id = $queue_id AND task_id = $task_id"
@@ -94,35 +77,19 @@ _IS_STORED: Final = (
     "EXISTS (SELECT 1 FROM receiver_inbox AS i WHERE i.consumer_name = q.consumer_name AND i.queue_id = q.queue_id"
     " AND i.event_id = q.event_id AND i.event_sha256 = q.event_sha256)"
 )
-_FROM_OPEN: Final = f"{_FROM_SCOPE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
+_IS_OPEN: Final = f"discarded_at IS NULL AND NOT {_IS_STORED}"
+_FROM_OPEN: Final = f"{_FROM_SCOPE} AND {_IS_OPEN}"
 _STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
-_REQUESTED_AT: Final = "TIMESTAMP '9999-12-31 00:00:00'"
-_OPEN_REQUEST: Final = "discarded_at IS NULL AND times_seen = 0"
-_DISCARDED_REQUEST: Final = f"discarded_at = {_REQUESTED_AT}"
-_IS_REQUESTED: Final = f"({_OPEN_REQUEST} OR {_DISCARDED_REQUEST})"
-_IS_NOT_LEASED: Final = "last_seen_at <= UTC_TIMESTAMP(6)"
-_RESTORE_DISCARDED_AT: Final = (
-    f"discarded_at = IF(receiver_quarantine.{_DISCARDED_REQUEST}, UTC_TIMESTAMP(6), receiver_quarantine.discarded_at)"
-)
-_HAS_NOTE: Final = f"LOCATE('{RETRY_NOTE}', detail)"
-_NOTE: Final = f"IF({_HAS_NOTE}, SUBSTRING(detail, {_HAS_NOTE}), '')"
-_NOTED_REFUSALS: Final = f"IF({_HAS_NOTE}, CAST(SUBSTRING_INDEX(detail, ' ', -1) AS UNSIGNED), 1)"
-_REFUSALS: Final = f"IF(times_seen = 0, {_NOTED_REFUSALS}, times_seen)"
-_ADD_NOTE: Final = (
-    f"detail = CONCAT({DETAIL_WITHOUT_NOTE.format('')}, '{RETRY_NOTE}', UTC_TIMESTAMP(6), '{RETRY_NOTE_COUNT}',"
-    f" {_REFUSALS})"
-)
-_CLEAR_REQUEST: Final = f"times_seen = {_REFUSALS}, last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
-# The `times_seen` that readers get is 0 exactly if the row has a request. The column itself does not tell, because an
-# older release leaves it at 0 when it discards a row.
-_TIMES_SEEN: Final = f"IF({_IS_REQUESTED}, 0, GREATEST(q.times_seen, 1))"
 # The start of the event's JSON, from which lists take the task's `handler` and `key`. The members of the JSON are
 # sorted, so these two come before `labels`, `occurred_at`, and any of the user's data.
 _EVENT_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
 _COLUMNS: Final = (
-    f"q.delivery_id, q.reason, {_STATE}, {_TIMES_SEEN}, q.last_seen_at, q.event_id, q.task_id, q.detail,"
-    f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_EVENT_HEAD}"
+    f"q.delivery_id, q.reason, {_STATE}, {TIMES_SEEN}, {LAST_SEEN_AT}, q.event_id, q.task_id, {DETAIL},"
+    f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_EVENT_HEAD},"
+    " r.requested_at, r.refusals, r.pending, r.unknown_type"
 )
+_JOIN_RETRIES: Final = "LEFT JOIN receiver_retries AS r USING (consumer_name, queue_id, delivery_id)"
+_FROM_ENTRIES: Final = f"FROM receiver_quarantine AS q {_JOIN_RETRIES} WHERE $scope"
 # `_FROM_RECENT` limits a query to the rows that an index can find: all that are not discarded, the most recently
 # discarded ones, and those whose delivery id or event id is `$id`.
 _SELECT_IDS_WHERE: Final = "SELECT delivery_id AS id FROM receiver_quarantine WHERE $scope AND"
@@ -131,14 +98,14 @@ _FROM_RECENT: Final = (
     f" UNION {_SELECT_IDS_WHERE} event_id = $id"
     f" UNION ({_SELECT_IDS_WHERE} discarded_at IS NOT NULL"
     f" ORDER BY discarded_at DESC LIMIT {2 * MAX_EVENTS})) AS recent"
-    " STRAIGHT_JOIN receiver_quarantine AS q ON delivery_id = id WHERE $scope"
+    f" STRAIGHT_JOIN receiver_quarantine AS q ON q.delivery_id = id {_JOIN_RETRIES} WHERE $scope"
 )
 _OPEN_AND_NEWEST_FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_id LIMIT $most"
 
 RECORD_REPEAT: Final = sql(
-    f"UPDATE receiver_quarantine SET times_seen = {_REFUSALS} + 1, detail = CONCAT($detail, {_NOTE}), reason = $reason,"
-    " recorded_event_id = $recorded_event_id, recorded_sha256 = $recorded_sha256, last_seen_at = UTC_TIMESTAMP(6),"
-    f" {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY} AND event_sha256 = $event_sha256"
+    "UPDATE receiver_quarantine SET times_seen = times_seen + 1, detail = $detail, reason = $reason,"
+    " recorded_event_id = $recorded_event_id, recorded_sha256 = $recorded_sha256, last_seen_at = UTC_TIMESTAMP(6)"
+    f" {_WHERE_DELIVERY} AND event_sha256 = $event_sha256"
 )
 COUNT: Final = sql(f"SELECT COUNT(*) {_FROM_SCOPE} AND discarded_at IS NULL")
 FIND_REUSABLE: Final = sql(
@@ -159,44 +126,28 @@ ADD: Final = Statement(
     f" VALUES ({', '.join(['%s'] * len((*_KEY_COLUMNS, *_VALUE_COLUMNS)))}, 1, UTC_TIMESTAMP(6),"
     " UTC_TIMESTAMP(6)) AS new"
     f" ON DUPLICATE KEY UPDATE {', '.join(f'{name} = new.{name}' for name in _VALUE_COLUMNS)},"
-    f" times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, {_RESTORE_DISCARDED_AT}",
+    " times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at",
     (*_KEY_COLUMNS, *_VALUE_COLUMNS),
 )
 LIST: Final = sql(f"SELECT {_COLUMNS} {_FROM_RECENT} {_OPEN_AND_NEWEST_FIRST}")
-WAITING: Final = sql(f"SELECT {_COLUMNS} {_FROM_OPEN} {_OPEN_AND_NEWEST_FIRST}")
+WAITING: Final = sql(f"SELECT {_COLUMNS} {_FROM_ENTRIES} AND {_IS_OPEN} {_OPEN_AND_NEWEST_FIRST}")
 SEARCH: Final = sql(
     f"SELECT {_COLUMNS} {_FROM_RECENT} AND NOT {_IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_EVENT_HEAD})) {_OPEN_AND_NEWEST_FIRST}"
 )
 """`$member` is a piece of JSON, such as `"key":"order-17"`."""
-OF_EVENT: Final = sql(f"SELECT /*+ INDEX(q by_event) */ {_COLUMNS} {_FROM_SCOPE} AND event_id = $event_id LIMIT 1")
-READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_WHERE_DELIVERY}")
+OF_EVENT: Final = sql(f"SELECT /*+ INDEX(q by_event) */ {_COLUMNS} {_FROM_ENTRIES} AND event_id = $event_id LIMIT 1")
+READ: Final = sql(f"SELECT {_COLUMNS}, event {_FROM_ENTRIES} AND delivery_id = $delivery_id")
 DISCARD: Final = sql(
-    f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST},"
-    f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
+    "UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
-REQUEST_RETRY: Final = sql(
-    f"UPDATE receiver_quarantine SET {_ADD_NOTE}, times_seen = IF(discarded_at IS NULL, 0, times_seen),"
-    f" discarded_at = IF(discarded_at IS NULL, NULL, {_REQUESTED_AT}) WHERE $scope AND delivery_id IN ($ids)"
-)
-NOTE_RETRY: Final = sql(f"UPDATE receiver_quarantine SET {_ADD_NOTE} WHERE $scope AND delivery_id IN ($ids)")
-RETRY_REQUESTS: Final = sql(
-    "SELECT /*+ INDEX(receiver_quarantine by_state) */ delivery_id FROM receiver_quarantine"
-    f" WHERE $scope AND {_IS_REQUESTED} AND {_IS_NOT_LEASED} AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
-)
-TAKE_REQUEST: Final = sql(
-    "UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP(6) + INTERVAL $lease_s SECOND"
-    f" {_WHERE_DELIVERY} AND {_IS_REQUESTED} AND {_IS_NOT_LEASED}"
-)
-"""This changes no row if another worker was faster."""
-END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST}, {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY}")
 OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
 """The result of each `exactly_once` task contains `$mark`, but so can others. The function of such a task runs while
 its event is stored, so a discard means that it has not run, and may have to be reported to Celery as a failure.
 """
 UNSTORED: Final = sql(
-    f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
+    f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_ENTRIES} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
 EVENT_IDS: Final = sql(f"SELECT delivery_id, event_id {_FROM_SCOPE} AND delivery_id IN ($ids) AND event_id IS NOT NULL")
@@ -225,15 +176,16 @@ EVER_DISCARDED: Final = sql(
 )
 REOPEN: Final = sql("UPDATE receiver_quarantine SET discarded_at = NULL WHERE $scope AND event_id = $event_id")
 DISCARDED_BEFORE: Final = sql(
-    f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at >= $at"
+    f"SELECT discarded_at, {_COLUMNS} {_FROM_ENTRIES} AND discarded_at >= $at"
     " AND (discarded_at > $at OR delivery_id > $after)"
-    " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
+    " AND discarded_at < $before AND NOT (pending <=> 1) ORDER BY discarded_at, delivery_id LIMIT $most"
 )
+"""An event with a pending request is left out, so that no retention removes it."""
 REMOVE_FOR_EVENTS: Final = sql("DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids)")
 """Delete the rows of events that pruning deletes from the inbox. Otherwise, a retry could store them again."""
 LAST_DISCARDED: Final = sql(
-    f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at IS NOT NULL"
-    " AND (NOT $only_requested OR discarded_at > ADDDATE(UTC_TIMESTAMP(6), 365))"
+    f"SELECT discarded_at, {_COLUMNS} {_FROM_ENTRIES} AND discarded_at IS NOT NULL"
+    " AND (NOT $only_requested OR pending = 1)"
     " AND ($at IS NULL OR discarded_at < $at OR discarded_at = $at AND delivery_id < $after)"
     f" AND NOT {_IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
 )

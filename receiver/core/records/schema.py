@@ -317,6 +317,24 @@ receiver_failures: Final = Table(
     **_OPTIONS,
 )
 
+receiver_retries: Final = Table(
+    "receiver_retries",
+    metadata,
+    _consumer_name_column(comment="重试所属的接收用途名称，与隔离表一致"),
+    _id_column("queue_id", primary_key=True, comment="待重试的事件所在队列的标识"),
+    _id_column("delivery_id", primary_key=True, comment="待重试的事件在隔离表中的投递标识"),
+    _time_column(
+        "requested_at", nullable=True, comment="最近一次有人要求重试的时间，数据库时钟的 UTC；没有记录时为 NULL"
+    ),
+    Column("refusals", BIGINT(unsigned=True), nullable=True, comment="到那时为止被拒绝的次数；没有记录时为 NULL"),
+    Column("pending", TINYINT(1), nullable=False, comment="1 表示该请求还在等待接收方执行"),
+    _time_column("leased_until", nullable=True, comment="执行该请求的接收方的租约到期时间，无人领取时为 NULL"),
+    Column("unknown_type", TINYINT(1), nullable=False, comment="1 表示最近一次拒绝它的进程不认识该任务类型"),
+    Index("by_state", "consumer_name", "queue_id", "pending"),
+    comment="Result Inbox, version 16",
+    **_OPTIONS,
+)
+
 FEATURES: Final = {
     receiver_revocations: "revoking tasks",
     receiver_bodies: "large messages of Celery",

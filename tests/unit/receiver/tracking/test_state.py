@@ -31,10 +31,10 @@ def body(state, **delivery):
     return run("SUCCEEDED", {"state": state, **delivery}, uncommitted="PENDING")
 
 
-def refusal(state=Keeping.OPEN, detail=CAUSE, times_seen=1):
+def refusal(state=Keeping.OPEN, detail=CAUSE, **retry):
     at = NOW.replace(tzinfo=None)
     return QuarantineEntry(
-        ID, Outcome.HANDLER_FAILED, state, times_seen, at, ID, ID, detail, at, "", None, None, "key", "x"
+        ID, Outcome.HANDLER_FAILED, state, 1, at, ID, ID, detail, at, "", None, None, "key", "x", **retry
     )
 
 
@@ -67,7 +67,7 @@ CASES = {
         "retry",
     ),
     "given up": ({"run": body("DISCARDED"), "refusal": refusal(Keeping.DISCARDED)}, "cancelled", "retry"),
-    "given up, and wanted again": ({"refusal": refusal(Keeping.DISCARDED, times_seen=0)}, "waiting", ""),
+    "given up, and wanted again": ({"refusal": refusal(Keeping.DISCARDED, is_retry_requested=True)}, "waiting", ""),
     "a review whose result was given up": (
         {"run": run("NEEDS_REVIEW", {"state": "DISCARDED"}), "refusal": refusal(Keeping.DISCARDED)},
         "needs_review!",

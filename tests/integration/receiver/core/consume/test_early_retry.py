@@ -194,8 +194,7 @@ async def test_a_requested_retry_stores_and_acknowledges_the_result(shop):
         assert logged["event applied"]["outcome"] == "applied"
         await shop.until_acknowledged()
     assert await shop.orders() == [1]
-    await shop.sql("UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP()")  # ends a lease on the request
-    assert [request async for request in shop.quarantine.requested_retries()] == []
+    await eventually(lambda: shop.sql("SELECT 1 FROM receiver_retries WHERE NOT pending"))
 
 
 async def test_a_requested_retry_that_fails_records_its_new_cause(shop):

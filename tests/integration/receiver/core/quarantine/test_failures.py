@@ -55,22 +55,6 @@ async def test_a_full_quarantine_reuses_its_row(receiver, quarantine, monkeypatc
     assert await messages(receiver) == ["second"]
 
 
-@pytest.mark.parametrize("lacking", ["table", "privilege"])
-async def test_the_event_is_kept_quietly_without(receiver_dsns, receiver, quarantine, lacking):
-    if lacking == "table":
-        await receiver.sql("DROP TABLE receiver_failures")
-    else:
-        await receiver.sql("REVOKE ALL, GRANT OPTION FROM %s", receiver_dsns.run.user)
-        for table in ("receiver_inbox", "receiver_quarantine"):
-            await receiver.sql(f"GRANT SELECT, INSERT, UPDATE ON {table} TO %s", receiver_dsns.run.user)
-    with capture_logs() as log:
-        await quarantine.keep(failed(1, "first"))
-        await quarantine.keep(failed(1, "second"))
-        assert await quarantine.read_failure(an_id(1)) is None
-    assert [entry.times_seen for entry in await quarantine.list_entries()] == [2]
-    assert [line for line in log if line["log_level"] != "debug"] == []
-
-
 @pytest.mark.oceanbase
 async def test_it_is_pruned_with_its_event(receiver, quarantine):
     await quarantine.keep(failed(1, "stored"))

@@ -59,12 +59,6 @@ async def test_an_outage_is_no_reason_for_the_quarantine(quarantine, monkeypatch
     assert (await kept(quarantine), writer.failed) == ([], 0)
 
 
-async def test_without_the_table_of_exceptions_the_event_is_kept(receiver, quarantine):
-    await receiver.sql("DROP TABLE receiver_failures")
-    await quarantine.keep(RefusedEvent.from_error(*failure(1)))
-    assert await kept(quarantine) == [an_id(1)]
-
-
 async def test_a_reused_row_leaves_no_exception_behind(receiver, quarantine, monkeypatch):
     monkeypatch.setattr(rows, "MAX_EVENTS", 1)
     await quarantine.keep(RefusedEvent.from_error(*failure(1)))

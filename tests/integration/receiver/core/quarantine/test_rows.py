@@ -236,19 +236,10 @@ async def test_a_requested_retry_keeps_the_history(receiver: ReceiverDatabase, i
     await discard_events(quarantine, *[one] * is_discarded)
     for _ in range(2):  # a double click
         await quarantine.request_retry([one])
-        assert await history() == (0, 3, False)
+        assert await history() == (3, 3, False)
     for times_seen in (4, 5):
         await quarantine.keep(refused)
         assert await history() == (times_seen, 3, True)
     await quarantine.request_retry([one])
     await quarantine.end_request(one)
     assert await history() == (5, 5, False)
-
-
-async def test_a_discard_by_an_older_release_ends_the_request_of_an_open_row(receiver: ReceiverDatabase) -> None:
-    quarantine = opened(receiver)
-    await quarantine.keep(conflict(1))
-    await quarantine.request_retry([conflict(1).delivery_id])
-    await receiver.sql("UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))")
-    (entry,) = await quarantine.list_entries()
-    assert (entry.is_retry_requested, [found async for found in quarantine.requested_retries()]) == (False, [])

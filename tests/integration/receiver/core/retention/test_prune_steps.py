@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 from structlog.testing import capture_logs
 
+from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.access import RowReader
 from receiver.core.retention import removal
 from receiver.core.retention.failures import remove_orphaned_failures
@@ -35,13 +36,14 @@ async def test_a_dry_run_reports_its_progress_and_removes_nothing(history):
 
 async def orphan_an_exception(history):
     await history.refuse(history.forgotten(1), an_id(1, kind="d"))
+    await Quarantine(history.lanes, **history.scope).request_retry([an_id(1, kind="d")])
     await history.sql("DELETE FROM receiver_quarantine")
 
 
-async def test_an_exception_without_its_refusal_goes(history):
+async def test_an_exception_and_a_retry_go_after_their_refusal(history):
     await orphan_an_exception(history)
     await prune(history)
-    assert await history.sql("SELECT 1 FROM receiver_failures") == []
+    assert await history.sql("SELECT 1 FROM receiver_failures UNION SELECT 1 FROM receiver_retries") == []
 
 
 async def test_an_account_that_cannot_delete_exceptions_is_warned(history):

@@ -42,6 +42,7 @@ OF_FEATURES = {
     "receiver_failures",
     "receiver_messages",
     "receiver_receipts",
+    "receiver_retries",
     "receiver_revocations",
     *OF_FLOWS,
 }

@@ -14,7 +14,7 @@ from receiver.core.quarantine.refusal import (
     differing_members,
     split_detail,
 )
-from receiver.core.records.quarantine import MAX_DETAIL
+from receiver.core.records.previous_release import MAX_DETAIL
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 
@@ -46,9 +46,9 @@ def failure(error: Exception, versions: str = CELERY) -> RefusedEvent:
 @pytest.mark.with_features
 def test_only_the_message_of_a_celery_body_is_kept_and_it_stays_out_of_the_detail() -> None:
     refused = failure(ValueError("secret\nsecond line"))
-    assert split_detail(refused.stored_detail)[:2] == ("Error at shop.py:7: a text: of ours", "secret\nsecond line")
+    assert split_detail(refused.stored_detail) == ("Error at shop.py:7: a text: of ours", "secret\nsecond line")
     assert "secret" not in repr(refused) + refused.detail
-    assert split_detail(failure(ValueError("secret"), "v1 v1").stored_detail) == (refused.detail, None, None)
+    assert split_detail(failure(ValueError("secret"), "v1 v1").stored_detail) == (refused.detail, None)
 
 
 class Unprintable(Exception):
