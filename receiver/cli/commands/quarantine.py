@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -25,8 +24,6 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
 from orbit.sdk import (
     DeliveryState,
-    ErrorCode,
-    HTTPError,
     OrbitClient,
     OrbitError,
 )
@@ -49,7 +46,6 @@ from receiver.core.quarantine.failure import NOT_KEPT, Failure
 from receiver.core.quarantine.refusal import DISCARDED, differing_members
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.quarantine.selection import selects
-from receiver.core.records.access import if_migrated
 from receiver.core.records.body import BodyState, classify_body
 from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
 from receiver.core.repair import redelivery, reports, results
@@ -143,7 +139,7 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
     async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
         discarded = await quarantine.discarded_event_ids()
         # Read before and after Orbit's list, so that an event that is refused or stored meanwhile is not counted.
-        open_ids = await if_migrated(quarantine.open_delivery_ids()) or set()
+        open_ids = await quarantine.open_delivery_ids()
         tried = await list_tried_deliveries(client, settings.subscription_id)
         if left_ids := open_ids - {delivery.delivery_id for delivery in tried}:
             left_ids -= await _find_still_sent(client, settings.subscription_id, left_ids)
@@ -174,12 +170,7 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
 
 async def _find_still_sent(client: OrbitClient, subscription_id: str, delivery_ids: Collection[str]) -> set[str]:
     """Ask by id, because a delivery that is being retried can slip between the lists by state."""
-    try:
-        deliveries = await find_deliveries(client, subscription_id, sorted(delivery_ids))
-    except HTTPError as error:
-        if error.code != ErrorCode.INVALID_ARGUMENT:  # a node before 0.4.0 cannot search by id
-            raise
-        return set()
+    deliveries = await find_deliveries(client, subscription_id, sorted(delivery_ids))
     return {delivery.delivery_id for delivery in deliveries if not is_left_to_quarantine(delivery)}
 
 
@@ -244,9 +235,8 @@ async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
             for row in rows
         }
         unknown_event_ids = [delivery.event_id for delivery in deliveries if delivery.event_id not in details_by_event]
-        with suppress(HTTPError):  # an older Orbit cannot be asked for its events
-            async for event in fetch_events(client, settings.subscription_id, unknown_event_ids):
-                details_by_event[event.event_id] = {"key": event.key, "handler": event.handler}
+        async for event in fetch_events(client, settings.subscription_id, unknown_event_ids):
+            details_by_event[event.event_id] = {"key": event.key, "handler": event.handler}
     with printer.table(nothing="there are no expired deliveries"):
         for delivery in deliveries:
             details = details_by_event.get(delivery.event_id, {})
@@ -291,7 +281,7 @@ async def _require_known_cause(value: str, quarantine: Quarantine, tried: Iterab
     The quarantine keeps stored and discarded results. So a command can be repeated, and printed advice can be followed
     after a restart has made it needless.
     """
-    entries = await if_migrated(quarantine.list_entries()) or []
+    entries = await quarantine.list_entries()
     if value == DISCARDED or any(selects(value, entry.cause) for entry in entries):
         return
     discarded = await quarantine.discarded_event_ids()
@@ -309,7 +299,7 @@ async def _has_open_entry(quarantine: Quarantine, value: str) -> bool:
 
 async def _read_last_causes(quarantine: Quarantine) -> dict[str, str]:
     """Map the events of the open entries to the causes under which `status` counts them."""
-    entries = await if_migrated(quarantine.list_open(2 * MAX_EVENTS)) or []
+    entries = await quarantine.list_open(2 * MAX_EVENTS)
     return {entry.event_id: entry.cause for entry in reversed(entries) if entry.event_id}
 
 

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 from orbit import tracing
 from orbit.mysql.errors import DatabaseError, Kind
 from orbit.sdk import RetryLater, Unavailable
-from orbit.sdk.events.handling import NeverAtOnce
 from receiver.core.consume.reporting import FailureReporter, report_stored
 from receiver.core.inbox.cause import CONNECTION_LOST
 from receiver.core.inbox.decision import Acknowledge, Pause, Release, retry_delay
@@ -25,7 +24,6 @@ from receiver.core.inbox.outcome import (
     HandlerFailed,
     Outcome,
 )
-from receiver.core.quarantine.refusal import DISCARDED
 from receiver.core.records.schema import receiver_inbox
 
 if TYPE_CHECKING:
@@ -156,18 +154,15 @@ def _exception_for_sdk(decision: Release | Pause) -> Exception:
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
         return decision.error  # an ordinary exception uses an attempt, and the event comes again when its lease ends
-    # `NeverAtOnce` and `RetryLater` only differ for an older Orbit, which ignores delays. There, `NeverAtOnce` always
-    # uses an attempt, so that an event whose handler fails is not redelivered without end.
-    retry_class = NeverAtOnce if isinstance(decision.error, HandlerFailed) else RetryLater
-    return retry_class(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
+    if isinstance(decision.error, Discarded):
+        return RetryLater(decision.delay_s, started=decision.uses_attempt, cause="discarded", discarded=True)
+    return RetryLater(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
 
 
 def _release_cause(decision: Release | Pause) -> str | None:
     """Return the text by which Orbit groups failed deliveries. It has nothing of the event or of an error's message."""
     if isinstance(decision.error, HandlerFailed):
         return f"{decision.outcome}: {decision.error.signature}"
-    if isinstance(decision.error, Discarded):
-        return DISCARDED
     if not decision.uses_attempt:
         return None
     is_lost = isinstance(decision.error, DatabaseError) and decision.error.kind is Kind.RECONNECT

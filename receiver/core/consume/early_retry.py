@@ -16,8 +16,8 @@ There are four mechanisms:
    so that no other runs the same failing function. If it dies, another takes the request later. That an event is stored
    only once does not depend on this lease, but on the inbox table.
 
-To make a delivery *due* is to end its backoff, so that Orbit sends it now. Two causes are not failures that a fix would
-end: RETRYING (the task has itself asked for a later retry) and DISCARDED (it was given up).
+To make a delivery *due* is to end its backoff, so that Orbit sends it now. Two kinds are not failures that a fix would
+end: those with the cause RETRYING (the task has itself asked for a later retry), and those that were given up.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ from receiver.core.inbox.attempts import RETRYING
 from receiver.core.inbox.decision import Acknowledge
 from receiver.core.inbox.entry import Entry as QueueEntry
 from receiver.core.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
-from receiver.core.quarantine.refusal import DISCARDED, RefusedEvent, UnparsedEvent
+from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.core.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.core.quarantine.rows import CALL_S
-from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.access import RowReader
 from receiver.core.records.previous_release import Adopter
 from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.repair import reports
@@ -140,7 +140,7 @@ class EarlyRetry:
             await asyncio.sleep(REQUEST_POLL_INTERVAL_S)
             if not self._queue.health.outage:
                 # After an error, the request stays in the quarantine for a later round. Nothing is logged here,
-                # because other parts of the process report an outage, a restore or a missing table.
+                # because other parts of the process report an outage or a restore.
                 with suppress(DatabaseError, OrbitError):
                     await self._adopter.adopt()
                     await self._process_requests(draining)
@@ -152,9 +152,7 @@ class EarlyRetry:
         while True:
             await asyncio.sleep(every_s)
             with suppress(OrbitError, DatabaseError):  # the probing loop reports Orbit's permanent errors
-                open_ids: set[str] = set()
-                if not self._queue.health.outage:
-                    open_ids = await if_migrated(self._quarantine.open_delivery_ids()) or set()
+                open_ids = set() if self._queue.health.outage else await self._quarantine.open_delivery_ids()
                 undecided = await self._take_over(open_ids - seen)
                 seen = open_ids - undecided
 
@@ -196,9 +194,9 @@ class EarlyRetry:
             await asyncio.sleep(PROBE_INTERVAL_S)
             try:
                 # Only ask Orbit if there may be failures: the last round found some, or the quarantine, which all
-                # processes write to, has open entries. Without that table, `open_ids` is None, and Orbit is asked.
-                open_ids = await if_migrated(self._quarantine.open_delivery_ids())
-                may_have_failures = has_failures or open_ids != set()
+                # processes write to, has open entries.
+                open_ids = await self._quarantine.open_delivery_ids()
+                may_have_failures = has_failures or bool(open_ids)
                 has_failures = may_have_failures and await self._probe_causes()
                 # If a delivery was discarded in Orbit, mark its entry in the quarantine as discarded too, because not
                 # every reader of the quarantine asks Orbit.
@@ -214,9 +212,9 @@ class EarlyRetry:
         """Try one event of each cause, each in its own transaction. Return whether failed deliveries were waiting."""
         # Orbit returns one group for each cause, with the id of one of its events.
         all_groups = (await self._client.list_failures(self._subscription_id)).causes
-        if any(group.cause == DISCARDED for group in all_groups):
+        if any(group.discarded for group in all_groups):
             await self._finish_discards()
-        groups = [group for group in all_groups if group.waiting and group.cause not in {DISCARDED, RETRYING}]
+        groups = [group for group in all_groups if group.waiting and not group.discarded and group.cause != RETRYING]
         if not groups or self._queue.health.outage:
             return bool(groups)
         if await self._is_paused():

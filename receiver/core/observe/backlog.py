@@ -10,8 +10,7 @@ while a receiver is trying the event.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
@@ -22,16 +21,13 @@ from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.core.inbox.attempts import RETRYING
 from receiver.core.observe.failed import WAITING_STATES, FailedCounts
-from receiver.core.records.access import if_migrated
 from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.restore.deliveries import (
     PAGE_SIZE,
-    discarded_in_orbit,
     find_deliveries,
     find_deliveries_of_events,
     list_deliveries_in_state,
 )
-from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -95,15 +91,15 @@ class Backlog(NamedTuple):
         return sum(self.deliveries[state] for state in WAITING_STATES)
 
 
-async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> Backlog:
+async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Quarantine | None) -> Backlog:
     """Read the subscription's backlog from Orbit. Raises OrbitError. Safe to cancel.
 
-    The quarantine corrects the count of failed results, if the database answers in time.
+    The quarantine adds to the count of failed results, if there is one and the database answers in time.
     """
     subscription = await client.get_subscription(subscription_id)
     if subscription.closed:
         failed = FailedCounts()
-        await _add_quarantined(client, subscription_id, quarantine, failed, known=[])
+        await _add_quarantine(client, subscription_id, quarantine, failed, unfinished=[], is_closed=True)
         return Backlog(
             enabled=False,
             window=subscription.window,
@@ -119,32 +115,15 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     }
     waiting = [delivery for page in first_pages.values() for delivery in page.deliveries]
     expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
-    # A node that is too old for this request gives None.
-    failures = await none_if_unsupported(client.list_failures(subscription_id))
-    # An older node does not tell its time. Our own clock then serves for the ages, but raises no urgent alarm.
-    orbit_now = parse_time(failures.now, "now") if failures and failures.now else None
-    now = orbit_now or datetime.now(UTC)
-    discarded: set[str] = set()
-    with suppress(DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says
-        # `epoch` counts how often a delivery was leased. Only those that were sent at least once are looked up.
-        async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
-            discarded = await quarantine.discarded_among(
-                [delivery.event_id for delivery in (*waiting, *expired) if delivery.epoch]
-            )
-    failed = FailedCounts.in_orbit(failures.causes if failures else [], expired)
-    # Orbit only learns of a discard in the quarantine at the next attempt, and until then has the old cause.
-    for delivery in (*waiting, *expired):
-        if delivery.event_id in discarded:
-            failed.note_discard(delivery)
-    if not failures:
-        failed.uncounted = "Orbit's node is too old to count failing results"
-    elif failures.capped:
+    failures = await client.list_failures(subscription_id)
+    now = parse_time(failures.now, "now")
+    failed = FailedCounts.in_orbit(failures.causes, expired)
+    if failures.capped:
         failed.uncounted = "Orbit has stopped counting"
-    await _add_quarantined(client, subscription_id, quarantine, failed, known=None if failures else expired)
+    discarded = await _add_quarantine(client, subscription_id, quarantine, failed, unfinished=[*waiting, *expired])
 
     enabled_at = parse_time(subscription.updated_at, "updated_at")
     without_cause = [delivery for delivery in waiting if not (delivery.cause or delivery.event_id in discarded)]
-    is_unattended_in_orbit = failures is not None and failures.unattended is True
     return Backlog(
         enabled=subscription.enabled,
         window=subscription.window,
@@ -157,47 +136,52 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         again=[delivery.event_id for delivery in without_cause if delivery.attempts >= REPORTED_ATTEMPTS],
         failed=failed,
         capped=tuple(state for state, page in first_pages.items() if page.next is not UNSET),
-        is_unattended=orbit_now is not None
-        and is_unattended(map(_trace_of, (*waiting, *expired)), enabled_at, orbit_now)
-        and (is_unattended_in_orbit or not _may_hide_lease(first_pages[DeliveryState.LEASED])),
-        is_sent_in_vain=orbit_now is not None
-        and (orbit_now - enabled_at).total_seconds() >= UNATTENDED_S
-        and any(is_sent_in_vain(delivery, orbit_now) for delivery in without_cause),
+        is_unattended=is_unattended(map(_trace_of, (*waiting, *expired)), enabled_at, now)
+        and (failures.unattended or not _may_hide_lease(first_pages[DeliveryState.LEASED])),
+        is_sent_in_vain=(now - enabled_at).total_seconds() >= UNATTENDED_S
+        and any(is_sent_in_vain(delivery, now) for delivery in without_cause),
     )
 
 
-async def _add_quarantined(
+async def _add_quarantine(
     client: OrbitClient,
     subscription_id: str,
-    quarantine: Quarantine,
+    quarantine: Quarantine | None,
     failed: FailedCounts,
-    known: Sequence[DeliveryRecord] | None,
-) -> None:
-    """Correct the counts by the open entries. With `known`, Orbit has counted no other deliveries than these."""
+    *,
+    unfinished: Sequence[DeliveryRecord],
+    is_closed: bool = False,
+) -> set[str]:
+    """Add what the quarantine knows to `failed`. Return the events of `unfinished` that it has as discarded."""
+    if quarantine is None:
+        return set()
     try:
         async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
-            entries = await if_migrated(quarantine.list_open(2 * MAX_EVENTS)) or []
-        if known is None:
-            deliveries = await _find_deliveries(client, subscription_id, entries)
-        else:
-            discarded = await discarded_in_orbit(client, subscription_id, [entry.delivery_id for entry in entries])
-            entries = [entry for entry in entries if entry.delivery_id not in discarded]
-            deliveries = list(known)
+            # `epoch` counts how often a delivery was leased. Only one that was sent can have been refused.
+            discarded = await quarantine.discarded_among(
+                [delivery.event_id for delivery in unfinished if delivery.epoch]
+            )
+            entries = await quarantine.list_open(2 * MAX_EVENTS)
+        deliveries = await _find_deliveries(client, subscription_id, entries)
         # These were refused by a replay, or have been stored since the entries were read.
         acknowledged = {delivery.event_id for delivery in deliveries if delivery.state is DeliveryState.ACKED}
         doubtful = {entry.delivery_id for entry in entries if entry.event_id in acknowledged}
         async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
             stored = doubtful - {entry.delivery_id for entry in await quarantine.find_unstored(list(doubtful))}
-    except (DatabaseError, TimeoutError):
+    except (DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says
         failed.uncounted = failed.uncounted or "The quarantine did not answer in time"
-        return
+        return set()
+    if is_closed:  # none of the others will be sent, even if Orbit has not marked it as missed yet
+        deliveries = [delivery for delivery in deliveries if delivery.discarded]
+    failed.note_discards(delivery for delivery in unfinished if delivery.event_id in discarded)
     failed.note_entries([entry for entry in entries if entry.delivery_id not in stored], deliveries)
+    return discarded
 
 
 async def _find_deliveries(
     client: OrbitClient, subscription_id: str, entries: Sequence[QuarantineEntry]
 ) -> list[DeliveryRecord]:
-    """An entry can be filed under another id than its event's delivery has, as after an older release's replay."""
+    """A stored entry can be filed under its event's id, or under the delivery of an earlier subscription."""
     deliveries = await find_deliveries(client, subscription_id, [entry.delivery_id for entry in entries])
     found = {delivery.delivery_id for delivery in deliveries}
     others = {entry.event_id for entry in entries if entry.event_id and entry.delivery_id not in found}

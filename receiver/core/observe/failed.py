@@ -3,8 +3,9 @@
 A result counts as failed, under its last cause, until it is stored or discarded.
 
 Orbit counts the deliveries that have a cause, however many there are. The quarantine has only some of these results,
-but knows more about them: what a replay has refused, the new cause after a requested retry, and a discard that Orbit
-has not heard of. So the count begins with Orbit's, and each of these facts corrects it.
+but each failure and discard is written there first, and some never reach Orbit: a replay and a requested retry have no
+lease to release, and a discard needs a permission. So **where the quarantine has a result, its entry is counted instead
+of the delivery.** Only a discard counts on either side.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ from typing import TYPE_CHECKING, Final, Self
 
 from orbit.sdk import DeliveryState
 from receiver.core.inbox.attempts import RETRYING
-from receiver.core.quarantine.refusal import DISCARDED
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -52,47 +52,44 @@ class FailedCounts:
         """Begin with Orbit's counts. `groups` lack the expired deliveries without a cause, so all come from a list."""
         counts = cls()
         for group in groups:
-            if group.cause == DISCARDED:
+            if group.discarded:
                 counts.unfinished_discards += group.waiting
             elif group.cause != RETRYING:
                 counts.by_cause += Counter({group.cause: group.waiting})
-                counts.due += Counter({group.cause: group.due or 0})
+                counts.due += Counter({group.cause: group.due})
         for delivery in expired:
-            if delivery.cause == DISCARDED:
+            if delivery.discarded:
                 counts.unfinished_discards += 1
             else:
                 counts._add(delivery.cause or None, delivery)
         return counts
 
-    def note_discard(self, delivery: DeliveryRecord) -> None:
-        """Correct for an unfinished delivery whose result the quarantine has as discarded."""
-        if delivery.cause != DISCARDED:
+    def note_discards(self, deliveries: Iterable[DeliveryRecord]) -> None:
+        """Count these unfinished deliveries as discarded, because their entries are."""
+        for delivery in deliveries:
             self._remove(delivery)
-            self.unfinished_discards += 1
+            self.unfinished_discards += not delivery.discarded
 
     def note_entries(self, entries: Sequence[QuarantineEntry], deliveries: Sequence[DeliveryRecord]) -> None:
-        """Correct for the open entries of the quarantine, newest first. Only the newest of an event counts."""
+        """Count the open entries instead of their deliveries. They come newest first, and an event counts once."""
         by_id = {delivery.delivery_id: delivery for delivery in deliveries}
         by_event = {delivery.event_id: delivery for delivery in deliveries}
         for entry in {entry.event_id or entry.delivery_id: entry for entry in reversed(entries)}.values():
-            self._note_entry(entry, by_id.get(entry.delivery_id) or by_event.get(entry.event_id or ""))
-
-    def _note_entry(self, entry: QuarantineEntry, delivery: DeliveryRecord | None) -> None:
-        if delivery is None or is_left_to_quarantine(delivery):
-            self.by_cause[entry.cause] += 1
-            self.only_quarantined[entry.cause] += 1
-            self.due[entry.cause] += entry.is_retry_requested
-        # An entry stays open for a while after Orbit has discarded its delivery, or its task has asked for a retry.
-        elif _has_failed(delivery) or (delivery.state in WAITING_STATES and not delivery.cause):
-            is_unchanged = delivery.cause == entry.cause and not entry.is_retry_requested
-            if not is_unchanged:
+            if delivery := by_id.get(entry.delivery_id) or by_event.get(entry.event_id or ""):
+                # An entry stays open for a while after Orbit has discarded its delivery, or its task has asked for a
+                # retry.
+                if delivery.discarded or _is_counting_down(delivery):
+                    continue
                 self._remove(delivery)
-                self._add(entry.cause, delivery, is_requested=entry.is_retry_requested)
+            sent = None if delivery is None or is_left_to_quarantine(delivery) else delivery
+            self._add(entry.cause, sent, is_requested=entry.is_retry_requested)
 
-    def _add(self, cause: str | None, delivery: DeliveryRecord, *, is_requested: bool = False) -> None:
+    def _add(self, cause: str | None, delivery: DeliveryRecord | None, *, is_requested: bool = False) -> None:
+        """Count a result. Without a delivery, Orbit does not send it again."""
         self.by_cause[cause] += 1
-        self.expired[cause] += delivery.state is DeliveryState.EXPIRED
-        self.due[cause] += is_requested or _is_due(delivery)
+        self.only_quarantined[cause] += delivery is None
+        self.expired[cause] += delivery is not None and delivery.state is DeliveryState.EXPIRED
+        self.due[cause] += is_requested or (delivery is not None and _is_due(delivery))
 
     def _remove(self, delivery: DeliveryRecord) -> None:
         """Undo Orbit's count of a delivery. The two were read at different times, so no count may fall below zero."""
@@ -105,19 +102,17 @@ class FailedCounts:
 
 def is_left_to_quarantine(delivery: DeliveryRecord) -> bool:
     """Whether Orbit does not send the result of an open entry again, although no operator has discarded it."""
-    return bool(delivery.missed) or delivery.state is DeliveryState.ACKED or _is_held(delivery)
+    return bool(delivery.missed or delivery.held) or delivery.state is DeliveryState.ACKED
 
 
 def _has_failed(delivery: DeliveryRecord) -> bool:
     """Whether `FailedCounts.in_orbit` counts the delivery as failed."""
-    if delivery.state is DeliveryState.EXPIRED:
-        return delivery.cause != DISCARDED
-    return delivery.state in WAITING_STATES and bool(delivery.cause) and delivery.cause not in {RETRYING, DISCARDED}
+    is_waiting = delivery.state in WAITING_STATES and bool(delivery.cause) and not _is_counting_down(delivery)
+    return (is_waiting or delivery.state is DeliveryState.EXPIRED) and not delivery.discarded
 
 
-def _is_held(delivery: DeliveryRecord) -> bool:
-    """Whether Orbit keeps the delivery from receivers for some minutes, because a replay has made it."""
-    return delivery.state is DeliveryState.LEASED and not (delivery.cause or delivery.attempts)
+def _is_counting_down(delivery: DeliveryRecord) -> bool:
+    return delivery.state in WAITING_STATES and delivery.cause == RETRYING
 
 
 def _is_due(delivery: DeliveryRecord) -> bool:

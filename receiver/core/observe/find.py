@@ -16,7 +16,6 @@ from receiver.core.inbox.attempts import RETRYING
 from receiver.core.records.event_sql import CREATE_KEY_INDEX
 from receiver.core.records.queries import TooLarge
 from receiver.core.restore.deliveries import fetch_events, list_tried_deliveries
-from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -116,9 +115,7 @@ async def find_failed_results(
 
     Orbit knows all failed results, while the quarantine only has the first thousand. Raises OrbitError. Safe to cancel.
     """
-    # If the subscription has no failures at all, or Orbit is too old to list them (None), there is nothing to find.
-    failures = await none_if_unsupported(client.list_failures(subscription_id))
-    if not failures or not failures.causes:
+    if not (await client.list_failures(subscription_id)).causes:
         return []
     task_ids = [task_id] if task_id else [task.task_id for task in (await client.find_tasks(key or "")).tasks]
     # Orbit's listing for replays serves here to find a task's events that are not acknowledged. Those whose delivery

@@ -61,8 +61,7 @@ async def keep_recording_mistakes(mistakes: Mistakes, lanes: LanePool, scope: Ma
             unwritten.clear()
         except (NotCommitted, CommitUnconfirmed) as error:
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
-                # Trying again would not help. The mistakes are in the log, and the receiver has warned at its start
-                # that the table cannot be used.
+                # Trying again would not help, and the mistakes are in the log.
                 unwritten.clear()
         await asyncio.sleep(WRITE_INTERVAL_S)
 

@@ -76,8 +76,8 @@ class Monitor:
         *,
         consumer: EventConsumer,
         store: Store,
-        quarantine: Quarantine,
-        keeper: QuarantineWriter,
+        quarantine: Quarantine | None,
+        keeper: QuarantineWriter | None,
         lanes: LanePool,
         database: Health,
         tally: Tally,
@@ -196,6 +196,8 @@ class Monitor:
 
     async def _count_quarantined(self) -> int | None:
         """Count the refused events that wait for an operator, or return None if the query fails."""
+        if self._quarantine is None:
+            return None
         try:
             return len(await self._quarantine.open_delivery_ids(budget_s=DATABASE_TIMEOUT_S))
         except DatabaseError:
@@ -276,7 +278,7 @@ class Monitor:
         yield metrics.counter(
             "receiver_quarantine_failures_total",
             "Refused events that could not be written to the quarantine, usually because it is full.",
-            self._quarantine_writer.failed,
+            self._quarantine_writer.failed if self._quarantine_writer else 0,
         )
         yield metrics.counter(
             "receiver_commits_total", "Transactions that the database confirmed.", self.lanes.tally.committed

@@ -28,17 +28,16 @@ from receiver import features
 from receiver.core.explanations import explain_error
 from receiver.core.observe.backlog import read_backlog
 from receiver.core.observe.mistakes import RecordedMistake, read_mistakes
-from receiver.core.observe.problems import NO_QUARANTINE, RECENTLY_STORED_S, find_problems
+from receiver.core.observe.problems import RECENTLY_STORED_S, find_problems
 from receiver.core.observe.unanswered import Unanswered, reason_if_unanswered
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.fence import is_paused
-from receiver.core.records.queries import Queries, TooLarge
+from receiver.core.records.queries import Queries
 from receiver.core.restore.deliveries import discarded_in_orbit
 from receiver.core.restore.gap import read_gap
-from receiver.core.restore.loss import LossCheck, NodeTooOld
+from receiver.core.restore.loss import LossCheck
 from receiver.core.settings import ConsumeSettings
 from receiver.core.setup.names import read_other_receivers
-from receiver.core.setup.startup import check_quarantine
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
@@ -82,8 +81,6 @@ class Survey(NamedTuple):
         for message in self.unanswered:
             source, _, reason = message.partition(": ")
             problems.append(Problem(source=source, title=f"A check got no answer: {source}", advice=reason))
-        if self.fields.get("quarantined", 0) is None:  # the quarantine's table cannot be used
-            problems.append(NO_QUARANTINE)
         return problems
 
 
@@ -128,8 +125,8 @@ class Symptoms(TypedDict):
 async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: float) -> Symptoms:
     """Read the symptoms from the database. Raises NotCommitted. Safe to cancel."""
     return Symptoms(
-        mistakes=await read_mistakes(lanes, settings),
-        paused=bool(await is_paused(lanes, settings.scope)),
+        mistakes=[] if settings.inbox_only else await read_mistakes(lanes, settings),
+        paused=not settings.inbox_only and bool(await is_paused(lanes, settings.scope)),
         has_plain_handler=settings.handler is not None and features.app_for(settings.handler) is None,
     )
 
@@ -163,7 +160,7 @@ async def run_survey(
     missing_fields: dict[str, Any] | Unanswered = {}
     deletion_fields: dict[str, Any] = {}  # about old events that Orbit has deleted; `_check_missing_events` fills it
     loss_check = None
-    if not isinstance(database, Unanswered) and not isinstance(backlog, Unanswered):
+    if not (settings.inbox_only or isinstance(database, Unanswered) or isinstance(backlog, Unanswered)):
         loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         missing_fields = await result_or_unanswered(_check_missing_events(loss_check, deletion_fields, compare_s))
 
@@ -198,7 +195,7 @@ async def run_survey(
     if loss_check is not None and not isinstance(missing_fields, Unanswered):
         gap = await examination.ask("missed results", read_gap(client, lanes, settings.scope, settings.subscription_id))
     database_problem = reason_if_unanswered(database)
-    for feature in features.installed():
+    for feature in () if settings.inbox_only else features.installed():
         if database_problem is None:
             database_problem = reason_if_unanswered(await result_or_unanswered(feature.examine(examination)))
     problems = find_problems(
@@ -223,7 +220,7 @@ async def _read_backlog(
 ) -> Backlog | Unanswered:
     if failed_lookup is not None:
         return failed_lookup
-    quarantine = Quarantine(lanes, **settings.scope)
+    quarantine = None if settings.inbox_only else Quarantine(lanes, **settings.scope)
     return await result_or_unanswered(read_backlog(client, settings.subscription_id, quarantine))
 
 
@@ -271,11 +268,8 @@ async def _read_database_fields(
             return Unanswered(f"there is no table {table}; {_NO_TABLE_ADVICE}")
         fields[f"{name}_rows_estimate"], fields[f"{name}_bytes"] = tables.sizes[table]
     fields[SYMPTOMS_KEY] = await read_symptoms(lanes, settings, QUERY_TIMEOUT_S)
-    fields |= non_empty_fields(other_receivers=await read_other_receivers(lanes, settings.scope))
-    # `check_quarantine` returns the reason why the quarantine cannot be used, or None if it can.
-    # With a reason, the field stays None, which `Survey.all_problems` reports.
-    fields["quarantined"] = None
-    if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
+    if not settings.inbox_only:
+        fields |= non_empty_fields(other_receivers=await read_other_receivers(lanes, settings.scope))
         quarantine = Quarantine(lanes, **settings.scope)
         fields |= non_empty_fields(discarded_last_24_h=await quarantine.count_discarded(since=tables.now - DAY))
         open_ids = await quarantine.open_delivery_ids()
@@ -283,13 +277,9 @@ async def _read_database_fields(
             with suppress(OrbitError):  # the query for the backlog reports this error
                 open_ids -= await discarded_in_orbit(client, settings.subscription_id, open_ids)
         fields["quarantined"] = len(open_ids)
-    try:
-        oldest, newest = await queries.time_range()
-        if tables.searchable and not is_brief:
-            (fields["stored_last_24_h"],) = await queries.count_stored([(tables.now - DAY, tables.now + DAY)])
-    except TooLarge as error:  # the inbox has too many rows to search without an index by time
-        fields[SYMPTOMS_KEY]["storing"] = None
-        return fields | {"note": str(error)}
+    oldest, newest = await queries.time_range()
+    if not is_brief:
+        (fields["stored_last_24_h"],) = await queries.count_stored([(tables.now - DAY, tables.now + DAY)])
     if oldest is not None and newest is not None:
         fields |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}
         # This is one more argument for `find_problems`: whether an event was stored a moment ago.
@@ -311,7 +301,5 @@ async def _check_missing_events(check: LossCheck, deletion_fields: dict[str, Any
             if gone := await check.permanent_losses.find():
                 deletion_fields["gone_at_least"] = len(gone)
             return {"missing_at_least": len(await check.find_missing())}
-    except NodeTooOld as error:
-        return {"missing_unknown": str(error)}
     except TimeoutError:
         return {"missing_unknown": as_typed("too many events to compare; run: receiver replay --missing --dry-run")}

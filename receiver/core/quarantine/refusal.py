@@ -28,7 +28,7 @@ QUARANTINED_OUTCOMES: Final = frozenset(
 """An unavailable database is no refusal."""
 
 DISCARDED: Final = "discarded"
-"""The cause of a delivery that is discarded in the quarantine, but not yet in Orbit."""
+"""The value of `--cause` for a delivery that is discarded in the quarantine, but not yet in Orbit."""
 
 GIVEN_UP_SUFFIX: Final = "the task has given up"
 """How `detail` ends if the body of an `exactly_once` task has failed and will not be retried.

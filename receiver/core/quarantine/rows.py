@@ -187,17 +187,14 @@ class Quarantine:
         return [_entry_from_row(row) for row in await self._fetch(quarantine.WAITING, most=most)]
 
     async def search(self, any_id: str | None, key: str | None) -> list[QuarantineEntry]:
-        """Return up to 20 entries with this delivery, event or task id, or this key, whose events are not stored.
-
-        Without the table, there are none.
-        """
+        """Return up to 20 entries with this delivery, event or task id, or this key, whose events are not stored."""
         # The task's idempotency key has no column, so it is searched for in the beginning of the event's JSON.
         key_as_json = f'"key":{msgspec.json.encode(key or "").decode()}'
-        rows = await self._rows.fetch_if_migrated(quarantine.SEARCH, id=any_id or "", member=key_as_json, most=20)
+        rows = await self._fetch(quarantine.SEARCH, id=any_id or "", member=key_as_json, most=20)
         return [_entry_from_row(row) for row in rows]
 
     async def discarded_event_ids(self) -> set[str]:
-        return {event_id for (event_id,) in await self._rows.fetch_if_migrated(quarantine.DISCARDED)}
+        return {event_id for (event_id,) in await self._fetch(quarantine.DISCARDED)}
 
     async def count_discarded(self, since: datetime) -> int:
         """Count the entries that were discarded since a time and are not stored, up to MAX_DISCARDED_COUNTED."""
@@ -207,7 +204,7 @@ class Quarantine:
     async def discarded_among(self, event_ids: Collection[str], budget_s: float = CALL_S) -> set[str]:
         """Return those of the events that are discarded and not stored."""
         reader = RowReader(self.lane, self.scope, budget_s)
-        rows = await reader.fetch_if_migrated(quarantine.DISCARDED_AMONG, ids=list(event_ids))
+        rows = await reader.fetch(quarantine.DISCARDED_AMONG, ids=list(event_ids))
         return {event_id for (event_id,) in rows}
 
     async def ever_discarded(self, event_ids: Collection[str]) -> set[str]:
@@ -221,8 +218,8 @@ class Quarantine:
             yield [_entry_from_row(columns) for _discarded_at, *columns in rows]
 
     async def find_unstored(self, delivery_ids: Sequence[str]) -> list[QuarantineEntry]:
-        """Return the entries of these deliveries, unless their events are stored or the table is missing."""
-        rows = await self._rows.fetch_if_migrated(quarantine.UNSTORED, ids=list(delivery_ids))
+        """Return the entries of these deliveries, unless their events are stored."""
+        rows = await self._fetch(quarantine.UNSTORED, ids=list(delivery_ids))
         return [_entry_from_row(row) for row in rows]
 
     async def list_discarded(
@@ -233,7 +230,7 @@ class Quarantine:
         `after` has that time and the delivery id of the last entry on the previous page.
         """
         at, delivery_id = after or (None, "")
-        rows = await self._rows.fetch_if_migrated(
+        rows = await self._fetch(
             quarantine.LAST_DISCARDED, at=at, after=delivery_id, most=most, only_requested=only_requested
         )
         return [(discarded_at, _entry_from_row(columns)) for discarded_at, *columns in rows]
@@ -251,13 +248,13 @@ class Quarantine:
         return _entry_from_row(entry_columns), text
 
     async def find_by_event(self, event_id: str) -> QuarantineEntry | None:
-        """Return an entry of this event in any state, or None if there is none or the table is missing."""
-        rows = await self._rows.fetch_if_migrated(quarantine.OF_EVENT, event_id=event_id)
+        """Return an entry of this event in any state, or None if there is none."""
+        rows = await self._fetch(quarantine.OF_EVENT, event_id=event_id)
         return _entry_from_row(rows[0]) if rows else None
 
     async def read_failure(self, delivery_id: str) -> Failure | None:
         """Return the exception behind an entry's cause, or None if none is stored. Show it only on request."""
-        rows = await self._rows.fetch_if_migrated(failures.READ, delivery_id=delivery_id)
+        rows = await self._fetch(failures.READ, delivery_id=delivery_id)
         return Failure(*rows[0]) if rows else None
 
     async def read_states(self, delivery_ids: Collection[str]) -> dict[str, QuarantineState]:

@@ -34,12 +34,7 @@ async def redeliver(
 
 async def make_due(client: OrbitClient, subscription_id: str, cause: str | None) -> int:
     """End the backoff of the deliveries with this cause, or with any. They still count as failed."""
-    try:
-        return await client.retry_failed(subscription_id, cause=cause, keep_cause=True)
-    except HTTPError as error:
-        if error.code != ErrorCode.INVALID_ARGUMENT:  # an older node cannot keep the cause
-            raise
-    return await client.retry_failed(subscription_id, cause=cause)
+    return await client.retry_failed(subscription_id, cause=cause, keep_cause=True)
 
 
 async def grant_attempts(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:

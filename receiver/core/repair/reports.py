@@ -21,7 +21,6 @@ from orbit.sdk import DeliveryState, ErrorCode, HTTPError, OrbitError
 from receiver.core.quarantine.refusal import DISCARDED
 from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.quarantine import QuarantineState
-from receiver.core.repair.redelivery import redeliver
 from receiver.core.restore.deliveries import delivery_pages, find_deliveries, record_events
 from receiver.core.restore.exemptions import read_exemptions
 from receiver.core.restore.fence import Fence
@@ -37,12 +36,11 @@ if TYPE_CHECKING:
     from receiver.core.settings import ConsumeSettings
 
 NOT_COVERED: Final = (
-    "Orbit's node is too old to record that, or no longer has the task, so restoring an earlier backup would lose the"
-    " result unnoticed; make a new backup"
+    "Orbit no longer has the task, so restoring an earlier backup would lose the result unnoticed; make a new backup"
 )
 ONLY_DISCARDED_HERE: Final = (
-    "Orbit still expects a result that a replay has refused, because its node is too old, the credential lacks"
-    " events:manage, or the subscription is another receiver's. After restoring an earlier backup, discard it again"
+    "Orbit still expects a result that a replay has refused, because the credential lacks events:manage, or the"
+    " subscription is another receiver's. After restoring an earlier backup, discard it again"
 )
 
 _log: Final = get_logger("receiver.repair.reports")
@@ -57,29 +55,8 @@ async def report_stored(
     # The cause tells the loss check that a discard in a backup is outdated; see `find_retried`.
     for event_ids, cause in ((set(event_of_entry.values()) - were_discarded, None), (were_discarded, DISCARDED)):
         delivery_ids = await record_events(client, subscription_id, sorted(event_ids), DeliveryState.ACKED, cause=cause)
-        if delivery_ids is None:
-            # Such a node cannot keep the cause, so a discard in a backup would excuse even an acknowledged result.
-            unmarked = {delivery_id for delivery_id, event_id in event_of_entry.items() if event_id in were_discarded}
-            return unmarked | await _report_to_older_node(client, subscription_id, event_of_entry)
-        recorded.update(delivery_ids)
+        recorded.update(delivery_ids or ())
     return {delivery_id for delivery_id, event_id in event_of_entry.items() if event_id not in recorded}
-
-
-async def _report_to_older_node(
-    client: OrbitClient, subscription_id: str, event_of_entry: Mapping[str, str]
-) -> set[str]:
-    """Have deliveries sent again, so that a receiver acknowledges them as duplicates. Discarded ones cannot be."""
-    deliveries = await find_deliveries(client, subscription_id, list(event_of_entry))
-    discarded = {delivery.delivery_id for delivery in deliveries if delivery.state is DeliveryState.DISCARDED}
-    unfinished = [
-        delivery for delivery in deliveries if delivery.state not in {DeliveryState.ACKED, DeliveryState.DISCARDED}
-    ]
-    await redeliver(client, subscription_id, unfinished, attempts=1)
-    known = {delivery.delivery_id for delivery in deliveries}
-    for delivery_id, event_id in event_of_entry.items():
-        if delivery_id not in known:
-            await client.note_replayed(subscription_id, [event_id])
-    return discarded
 
 
 async def report_discarded(
@@ -110,11 +87,12 @@ async def report_discarded(
     unstored = event_ids - (await read_exemptions(lane, scope, names.others, event_ids)).stored
     await lane.read(fence.check, budget_s=CALL_S)
     try:
-        return await record_events(client, subscription_id, sorted(unstored), DeliveryState.DISCARDED) is not None
+        await record_events(client, subscription_id, sorted(unstored), DeliveryState.DISCARDED)
     except HTTPError as error:
         if error.code != ErrorCode.PERMISSION_DENIED:
             raise
         return False
+    return True
 
 
 @watched("stored discards")
@@ -123,7 +101,7 @@ async def keep_reporting_stored(
 ) -> Never:
     """Report the stored results that Orbit takes for discarded, until cancelled.
 
-    A retry leaves one behind if it dies, cannot reach Orbit, or is of an older release. So does a restore of Orbit. The
+    A retry leaves one behind if it dies or cannot reach Orbit. So does a restore of Orbit. The
     first pass reads all discarded deliveries at once, and later ones read a page every `every_s` seconds.
     """
     pause_s = 0.0

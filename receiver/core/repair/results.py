@@ -6,8 +6,7 @@ Two cases are special:
 
 - If the body of an `exactly_once` task asks for a retry, Orbit delivers its result again after a delay. Such a delivery
   has not failed, but is *counting down*.
-- With an older node or release, a replay reads events that have no delivery. If one cannot be stored, its entry is
-  filed under the event's id.
+- A stored entry can be filed under its event's id, if a replay has refused an event that had no delivery.
 
 Nothing here runs a result handler, so any process can call it. All functions raise OrbitError and DatabaseError, and
 are safe to cancel.
@@ -23,7 +22,7 @@ from orbit.sdk import DeliveryState
 from receiver.core.inbox.attempts import RETRYING
 from receiver.core.inbox.cause import read_cause
 from receiver.core.inbox.outcome import Outcome
-from receiver.core.quarantine.refusal import DISCARDED, QUARANTINED_OUTCOMES, RefusedEvent
+from receiver.core.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair.discards import discard_events
 from receiver.core.repair.redelivery import change_each
@@ -88,7 +87,7 @@ async def discard_results(
 
     Orbit refuses to discard a delivery that a receiver is trying at this moment, and this function does not wait for
     that. The discard in the quarantine still keeps the result from being stored later. Orbit then lists the delivery
-    with the cause `discarded`, until `finish_discards` or this function is called for it.
+    as an unfinished discard, until `finish_discards` or this function is called for it.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     tried = [delivery for delivery in deliveries if _has_failed(delivery) or _is_counting_down(delivery)]
@@ -109,7 +108,7 @@ async def discard_results(
 async def finish_discards(client: OrbitClient, subscription_id: str, quarantine: Quarantine) -> None:
     """Discard in Orbit what a receiver was trying when it was discarded. This needs the permission events:manage."""
     tried = await list_tried_deliveries(client, subscription_id)
-    states = await quarantine.read_states([delivery.delivery_id for delivery in tried if delivery.cause == DISCARDED])
+    states = await quarantine.read_states([delivery.delivery_id for delivery in tried if delivery.discarded])
     await discard_in_orbit(client, quarantine, sorted(_entry_ids_in(QuarantineState.DISCARDED, states)))
 
 

@@ -10,10 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit.sdk import OrbitClient
-from receiver.cli.commands.status import collect_status
 from receiver.core.records.quarantine import MAX_EVENTS
-from receiver.core.settings import load_consume_settings
 from tests.integration.receiver.core.commands.test_permissions import CONSUME, narrow
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
@@ -285,19 +282,6 @@ async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
 
     assert (await shop.run(f"quarantine retry {without_row} --include-discarded")).code == 0
     assert await shop.orders() == {tasks[wanted]: 1, tasks[without_row]: 1}
-
-
-@pytest.mark.long
-async def test_an_older_node_is_named(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    await shop.fail("order-1")
-
-    async def unknown_path(client: OrbitClient, _: str) -> object:
-        return await client.get_subscription("0" * 32)
-
-    monkeypatch.setattr(OrbitClient, "list_failures", unknown_path)
-    found = await collect_status(load_consume_settings(shop.variables), None)
-    (problem,) = found["problems"]
-    assert (found["failing"], "too old" in found["failing_uncounted"], "too old" in problem) == (1, True, True)
 
 
 @pytest.mark.long

@@ -63,8 +63,8 @@ class Shop:
         await self.change("state = 'LEASED', spent = 2, lease_until = UTC_TIMESTAMP() + INTERVAL 4 HOUR")
         return delivery_ids
 
-    async def refused_by_an_older_release(self):
-        """One result, of a type that the older release lacks. Orbit has just sent it to that release again."""
+    async def refused_as_unknown_type(self):
+        """One result, of a type that another process lacks. Orbit has just sent it to that process again."""
         (delivery_id,) = await self.failed(task_type="another")
         await self.change("cause = NULL")
         return delivery_id
@@ -168,7 +168,7 @@ async def test_a_refusal_of_orbit_to_list_failures_is_logged(shop):
 
 
 async def test_a_newer_release_takes_a_result_over_unless_paused(shop):
-    await shop.refused_by_an_older_release()
+    await shop.refused_as_unknown_type()
     async with shop.release():
         async with shop.paused():
             await one_round(TAKE_OVER_S)
@@ -178,7 +178,7 @@ async def test_a_newer_release_takes_a_result_over_unless_paused(shop):
 
 
 async def test_a_take_over_that_fails_is_not_repeated(shop):
-    await shop.refused_by_an_older_release()
+    await shop.refused_as_unknown_type()
     shop.error = KeyError
     async with shop.release():
         await one_round(TAKE_OVER_S)
@@ -226,7 +226,7 @@ async def test_a_requested_retry_outlasts_a_database_that_cannot_store(shop):
 
 
 async def test_a_request_waits_for_a_release_that_knows_the_task(shop):
-    delivery_id = await shop.refused_by_an_older_release()
+    delivery_id = await shop.refused_as_unknown_type()
     await shop.quarantine.request_retry([delivery_id])
     async with shop.release("another"):
         await one_round(REQUESTS_S)
@@ -246,7 +246,7 @@ async def test_a_discarded_result_is_only_stored_on_request(shop):
 
 
 async def test_a_take_over_is_repeated_after_a_failure_of_the_database(shop):
-    await shop.refused_by_an_older_release()
+    await shop.refused_as_unknown_type()
     async with shop.release():
         await shop.sql("CREATE TRIGGER guard BEFORE INSERT ON receiver_inbox FOR EACH ROW SIGNAL SQLSTATE '45000'")
         await one_round(TAKE_OVER_S)
@@ -284,7 +284,7 @@ async def test_only_a_lasting_refusal_of_a_report_is_logged(shop, monkeypatch, i
 async def test_a_request_for_a_replayed_event_tells_orbit_that_it_is_stored(shop):
     async with shop.failing() as (delivery_id,):
         event_id = (await shop.entry(delivery_id)).event_id
-        await shop.sql("UPDATE receiver_quarantine SET delivery_id = event_id")  # as an older replay writes it
+        await shop.sql("UPDATE receiver_quarantine SET delivery_id = event_id")  # a form that replays have stored
         await shop.quarantine.request_retry([event_id])
         await one_round(REQUESTS_S)
     assert await shop.orders() == [1]

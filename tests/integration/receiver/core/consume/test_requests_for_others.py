@@ -10,7 +10,7 @@ async def test_its_event_is_only_read_once(shop, monkeypatch):
         reads.append(delivery_id)
         return await read(quarantine, delivery_id)
 
-    delivery_id = await shop.refused_by_an_older_release()
+    delivery_id = await shop.refused_as_unknown_type()
     await shop.quarantine.request_retry([delivery_id])
     reads, read = [], Quarantine.read
     monkeypatch.setattr(Quarantine, "read", counted)

@@ -43,7 +43,7 @@ async def test_the_largest_texts_replace_earlier_ones(quarantine):
 @pytest.mark.parametrize(("line", "is_shown"), [("shop.py:7", True), ("shop.py:8", False)])
 async def test_it_only_explains_its_own_cause(quarantine, line, is_shown):
     await quarantine.keep(failed(1, "first"))
-    await quarantine.keep(dataclasses.replace(failed(1, "", line), failure=None))  # as an older release does
+    await quarantine.keep(dataclasses.replace(failed(1, "", line), failure=None))
     assert (await quarantine.read_failure(an_id(1)) is not None) is is_shown
 
 

@@ -1,16 +1,15 @@
-"""What is reported to Orbit, also to a node that cannot record events, and what is not."""
+"""What is reported to Orbit, and what is not."""
 
 import asyncio
 
 import pytest
 from structlog.testing import capture_logs
 
-from orbit.sdk import HTTPError, OrbitClient, ReplaySource
+from orbit.sdk import HTTPError, OrbitClient
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.repair import reports
 from receiver.core.repair.discards import discard_events
 from receiver.core.repair.results import discard_results
-from receiver.core.restore.adoption import Adoption
 from receiver.core.restore.fence import Fence
 from receiver.core.setup.admission import Refusal
 from tests.support.processes.waiting import eventually, until
@@ -21,18 +20,6 @@ def quarantine(history):
     return Quarantine(history.lanes, **history.scope)
 
 
-def without_route(monkeypatch, name):
-    async def missing(*_, **__):
-        raise HTTPError(404, "NOT_FOUND", "0" * 32)
-
-    monkeypatch.setattr(OrbitClient, name, missing)
-
-
-@pytest.fixture
-def older_node(monkeypatch):
-    without_route(monkeypatch, "record_events")
-
-
 async def refused(history, state):
     """Return an event in the quarantine, and the id of its delivery in this state."""
     event = await history.result(state)
@@ -41,53 +28,15 @@ async def refused(history, state):
     return event, delivery_id
 
 
-async def earlier(history):
-    event = await history.result()
-    await history.in_orbit("DELETE FROM deliveries WHERE event_id = %s", event.event_id)
-    return event
-
-
 async def state_of(history, event):
     return (await history.delivery_of(event))["state"]
 
 
-@pytest.mark.usefixtures("older_node")
-async def test_an_older_node_sends_a_stored_result_again(history, quarantine):
-    (expired, first), (discarded, second) = await refused(history, "EXPIRED"), await refused(history, "DISCARDED")
-    replayed = await earlier(history)
-    stored = {first: expired.event_id, second: discarded.event_id, replayed.event_id: replayed.event_id}
+async def test_the_page_logs_a_discard_that_orbit_does_not_permit(history, quarantine, monkeypatch):
+    async def denied(*_, **__):
+        raise HTTPError(403, "PERMISSION_DENIED", "0" * 32)
 
-    assert await reports.report_stored(history.client, history.subscription_id, quarantine, stored) == {second}
-
-    states = [await state_of(history, event) for event in (expired, discarded, replayed)]
-    assert states == ["PENDING", "DISCARDED", "ACKED"]
-
-
-@pytest.mark.usefixtures("older_node")
-async def test_an_older_node_does_not_cover_a_retry_after_a_discard_that_it_lacks(history, quarantine):
-    event, delivery_id = await refused(history, "ACKED")
-    await discard_events(quarantine, delivery_id)
-    stored = {delivery_id: event.event_id}
-    assert await reports.report_stored(history.client, history.subscription_id, quarantine, stored) == {delivery_id}
-
-
-@pytest.mark.usefixtures("older_node")
-async def test_an_older_node_records_a_replayed_result_once_it_is_stored(history, monkeypatch):
-    event, adoption = await earlier(history), Adoption(history.client, history.subscription_id)
-    (entry,) = (await history.client.list_replay(history.subscription_id, source=ReplaySource.EARLIER)).entries
-    assert await adoption.adopt([entry]) == {}
-    await adoption.acknowledge([event.event_id], ReplaySource.EARLIER)
-    assert (await state_of(history, event), adoption.records_stored) == ("ACKED", True)
-
-    without_route(monkeypatch, "note_replayed")
-    await adoption.acknowledge([event.event_id], ReplaySource.SUBSCRIBED)
-    assert adoption.records_stored
-    await adoption.acknowledge([event.event_id], ReplaySource.EARLIER)
-    assert not adoption.records_stored
-
-
-@pytest.mark.usefixtures("older_node")
-async def test_the_page_logs_a_discard_that_an_older_node_lacks(history, quarantine):
+    monkeypatch.setattr(OrbitClient, "record_events", denied)
     _, delivery_id = await refused(history, "ACKED")
     with capture_logs() as lines:
         assert await discard_results(history.client, history.subscription_id, quarantine, [delivery_id]) == {

@@ -52,7 +52,7 @@ async def test_a_discarded_event_is_no_failure():
     rig = Rig(Discarded())
     ending, _ = await rig.handle()
     assert [line["event"] for line in rig.lines] == ["discarded event not stored"]
-    assert (ending.cause, rig.tally.outcomes, rig.kept) == ("discarded", {}, [])
+    assert (ending.discarded, rig.tally.outcomes, rig.kept) == (True, {}, [])
 
 
 async def test_a_locked_row_is_named_as_the_reason():

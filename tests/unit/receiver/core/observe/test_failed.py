@@ -15,13 +15,16 @@ def entry(cause, delivery_id="d", *, is_retry_requested=False):
     return SimpleNamespace(delivery_id=delivery_id, event_id="e", cause=cause, is_retry_requested=is_retry_requested)
 
 
-def delivery(state, cause=UNSET, *, missed=UNSET, attempts=1):
-    ids = {"delivery_id": "d", "event_id": "e"}
-    return SimpleNamespace(**ids, state=DeliveryState(state), cause=cause, missed=missed, attempts=attempts)
+def delivery(state, cause=UNSET, **flags):
+    flags = dict.fromkeys(("missed", "held", "discarded"), UNSET) | flags
+    return SimpleNamespace(delivery_id="d", event_id="e", state=DeliveryState(state), cause=cause, **flags)
 
 
 def count(waiting, entries=(), deliveries=(), due=0):
-    groups = [SimpleNamespace(cause=cause, waiting=number, due=due) for cause, number in waiting.items()]
+    groups = [
+        SimpleNamespace(cause=cause, waiting=number, due=due, discarded=cause == "discarded")
+        for cause, number in waiting.items()
+    ]
     counts = FailedCounts.in_orbit(groups, [one for one in deliveries if one.state is DeliveryState.EXPIRED])
     counts.note_entries(entries, deliveries)
     return counts
@@ -40,12 +43,13 @@ CASES = {
         0,
     ),
     "from before the subscription": ({}, [entry(OLD)], [], {OLD: 1}, 1),
-    "held for a replay": ({}, [entry(OLD)], [delivery("LEASED", attempts=0)], {OLD: 1}, 1),
+    "held for a replay": ({}, [entry(OLD)], [delivery("LEASED", held=True)], {OLD: 1}, 1),
+    "held after a failure": ({OLD: 1}, [entry(NEW)], [delivery("LEASED", OLD, held=True)], {NEW: 1}, 1),
     "missed in a closing": ({}, [entry(OLD)], [delivery("DISCARDED", missed=True)], {OLD: 1}, 1),
-    "discarded in Orbit": ({}, [entry(OLD)], [delivery("DISCARDED", OLD)], {}, 0),
+    "discarded in Orbit": ({}, [entry(OLD)], [delivery("DISCARDED", OLD, discarded=True)], {}, 0),
     "has since asked for a retry": ({"retry": 1}, [entry(OLD)], [delivery("LEASED", "retry")], {}, 0),
-    "expired under an older release": ({}, [entry(OLD)], [delivery("EXPIRED")], {OLD: 1}, 0),
-    "made due by an older release": ({}, [entry(OLD)], [delivery("PENDING")], {OLD: 1}, 0),
+    "expired without a cause": ({}, [entry(OLD)], [delivery("EXPIRED")], {OLD: 1}, 0),
+    "made due without its cause": ({}, [entry(OLD)], [delivery("PENDING")], {OLD: 1}, 0),
 }
 
 
@@ -65,8 +69,10 @@ def test_a_requested_retry_is_due_once(state, due_in_orbit):
     assert (counts.total, counts.due[OLD]) == (5, 1)
 
 
-@pytest.mark.parametrize("one", [delivery("LEASED", OLD), delivery("EXPIRED", OLD), delivery("PENDING", "discarded")])
+@pytest.mark.parametrize(
+    "one", [delivery("LEASED", OLD), delivery("EXPIRED", OLD), delivery("PENDING", "discarded", discarded=True)]
+)
 def test_a_discard_that_orbit_has_not_finished_is_no_failure(one):
     counts = count({} if one.state is DeliveryState.EXPIRED else {one.cause: 1}, deliveries=[one])
-    counts.note_discard(one)
+    counts.note_discards([one])
     assert (counts.total, counts.expired.total(), counts.unfinished_discards) == (0, 0, 1)

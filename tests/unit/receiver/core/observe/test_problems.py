@@ -48,10 +48,10 @@ def test_urgent_ones_come_first_and_each_has_a_section_in_the_runbook() -> None:
     assert {name for name in sections if f"\n### {name}\n" not in page} == set()
 
 
-def test_with_an_older_node_the_quarantine_is_counted() -> None:
-    (found,) = find_problems(FINE, None, refused(1000, uncounted="The node is too old"), ID)
+def test_an_incomplete_count_says_why() -> None:
+    (found,) = find_problems(FINE, None, refused(1000, uncounted="Orbit has stopped counting"), ID)
     assert found.title == "1,000 refused events wait for a person"
-    assert "The node is too old, and the quarantine keeps at most 1,000" in found.advice
+    assert "Orbit has stopped counting, and the quarantine keeps at most 1,000" in found.advice
 
 
 def test_repeated_deliveries_are_a_problem_unless_refused_events_explain_them() -> None:
