@@ -5,7 +5,6 @@ tasks, events and deliveries, and changes the state of a task. A test checks thi
 
 tables, columns         the tables, and their shared column types
 migrate, migrations/    update the schema, and refuse an incompatible one
-unmigrated              lets a node work before the newest migrations
 layout, choice          whether a process uses a separate or an embedded Orbit's tables
 baseline, adopt         create an embedded schema, and turn a copy into a separate one
 fence                   the tables that show that a dump is being loaded

@@ -16,7 +16,7 @@ from sqlalchemy.schema import CreateColumn
 from orbit.server.records import fence
 from orbit.server.records.baseline import check_name
 from orbit.server.records.layout import EMBEDDED, PREFIX, VARIABLE, VERSION_TABLE
-from orbit.server.records.migrate import TABLE_ACCESS_DENIED, MigrationError, head_revision, migrating
+from orbit.server.records.migrate import TABLE_ACCESS_DENIED, MigrationError, change_schema, head_revision
 from orbit.server.records.tables import credentials, metadata
 
 if TYPE_CHECKING:
@@ -41,17 +41,20 @@ def adopt(dsn: DSN) -> None:
     """
     if EMBEDDED:
         raise MigrationError(f"this command prepares a separate Orbit; run it without {VARIABLE}")
-    with migrating(dsn) as connection:
-        present = frozenset(inspect(connection).get_table_names())
-        if present - _FENCE != _SEPARATE:
-            _check_copy(connection, present)
-            for table in metadata.sorted_tables:
-                _generate_columns(connection, table)
-            connection.exec_driver_sql(_REVOKE_EMBEDDED_CREDENTIAL)
-            connection.commit()
-            _rename(connection)
-        if present & _FENCE:
-            connection.exec_driver_sql(f"DROP TABLE {', '.join(sorted(present & _FENCE))}")
+    change_schema(dsn, _convert)
+
+
+def _convert(connection: Connection) -> None:
+    present = frozenset(inspect(connection).get_table_names())
+    if present - _FENCE != _SEPARATE:
+        _check_copy(connection, present)
+        for table in metadata.sorted_tables:
+            _generate_columns(connection, table)
+        connection.exec_driver_sql(_REVOKE_EMBEDDED_CREDENTIAL)
+        connection.commit()
+        _rename(connection)
+    if present & _FENCE:
+        connection.exec_driver_sql(f"DROP TABLE {', '.join(sorted(present & _FENCE))}")
 
 
 def _check_copy(connection: Connection, present: frozenset[str]) -> None:

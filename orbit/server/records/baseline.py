@@ -14,7 +14,7 @@ from sqlalchemy import inspect
 from sqlalchemy.dialects.mysql.base import MySQLDDLCompiler
 from sqlalchemy.schema import CreateTable
 
-from orbit.server.records.layout import VERSION_TABLE
+from orbit.server.records.layout import COMPATIBILITY, VERSION_TABLE
 from orbit.server.records.tables import metadata
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ REVISION: Final = "0043"
 _CREATE_VERSION_TABLE: Final = f"""
     CREATE TABLE IF NOT EXISTS {VERSION_TABLE} (version_num VARCHAR(32) NOT NULL, PRIMARY KEY (version_num))
     ENGINE = InnoDB, DEFAULT CHARACTER SET = utf8mb4, COLLATE = utf8mb4_0900_bin,
-    COMMENT = 'Orbit, compatible with 0028'
+    COMMENT = '{COMPATIBILITY}'
 """
 
 

@@ -30,7 +30,6 @@ from orbit.server.records.tables import (
     tasks,
 )
 from orbit.server.records.unattended import read_unattended
-from orbit.server.records.unmigrated import column_or_null
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -85,7 +84,7 @@ def _deliveries(name: str, phase: Phase) -> str:
 
 TASKS: Final = Statement(
     f"""
-    SELECT {_LIMITED} q.queue_id, {_QUEUE}, q.paused, {column_or_null(queues.c.paused_names, "q.queue_id")},
+    SELECT {_LIMITED} q.queue_id, {_QUEUE}, q.paused, q.paused_names,
         {_age("waiting.oldest")}, waiting.number, leased.number, running.number, review.number
     FROM {queues} AS q JOIN {namespaces} AS n USING (namespace_id)
         {_tasks("waiting", TaskState.WAITING)}

@@ -6,7 +6,6 @@ from sqlalchemy import ColumnClause, and_, bindparam, func, literal_column, sele
 
 from orbit.mysql.statement import compile_statement
 from orbit.server.records.tables import attempts, events, evidence, worker_instances
-from orbit.server.records.unmigrated import column_or_null
 
 _A: Final = attempts.c
 _E: Final = evidence.c
@@ -29,7 +28,9 @@ SIZES: Final = compile_statement(
     .order_by(_A.epoch)
     .limit(bindparam("page"))
 )
-_WORKER: Final[ColumnClause[str]] = literal_column(column_or_null(worker_instances.c.name, f"{attempts}.instance_id"))
+_WORKER: Final = (
+    select(worker_instances.c.name).where(worker_instances.c.instance_id == _A.instance_id).scalar_subquery()
+)
 ATTEMPT_COLUMNS: Final = (*_A.keys(), "worker")
 ATTEMPTS: Final = compile_statement(
     select(attempts, _WORKER).where(_A.attempt_id.in_(bindparam("attempt_ids", expanding=True))).order_by(_A.epoch)

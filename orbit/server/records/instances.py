@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Table, and_, bindparam, func, insert, literal_column, or_, select, update
 
@@ -10,7 +10,6 @@ from orbit.mysql.statement import compile_statement
 from orbit.server.records.attempts import NOW, OPEN
 from orbit.server.records.credentials import VALID
 from orbit.server.records.tables import attempts, credentials, queues, tasks, worker_instances
-from orbit.server.records.unmigrated import column_or_null
 
 _I: Final = worker_instances.c
 
@@ -74,7 +73,7 @@ _TO_END: Final = (
 )
 
 
-def _joined(table: Table, key: str, value: ColumnElement[bool]) -> ColumnElement[bool]:
+def _joined(table: Table, key: str, value: ColumnElement[Any]) -> ColumnElement[Any]:
     """Read the instance's row of another table in a subquery, which a lock on the instance leaves free."""
     return select(value).where(table.c[key] == _I[key]).correlate(worker_instances).scalar_subquery()
 
@@ -92,7 +91,7 @@ _WORKER_STATE: Final = (
         _I.drain,
         _HELD,
         _joined(queues, "queue_id", or_(queues.c.concurrency_limit.is_not(None), queues.c.start_limit.is_not(None))),
-        literal_column(column_or_null(queues.c.paused_names, f"{worker_instances}.queue_id")),
+        _joined(queues, "queue_id", queues.c.paused_names),
     )
     .with_hint(worker_instances, "FORCE INDEX (PRIMARY)", "mysql")
     .where(_I.instance_id.in_(bindparam("instance_ids", expanding=True)))

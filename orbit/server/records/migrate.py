@@ -4,8 +4,8 @@ A migration holds a named lock of MySQL (manual, 14.14 "Locking Functions") on t
 two migrations never run at the same time, and the lock is released if the process dies. Each revision is one DDL
 statement that can be repeated. So after a failure, just run the migration again.
 
-The comment of `alembic_version` names the oldest revision whose nodes can use the schema. So a node can judge a
-revision that it has never heard of.
+The comment of `alembic_version` names the oldest revision whose nodes can use the schema: the last release's. So a node
+can judge a revision that it has never heard of.
 
 Alembic is only imported for a migration. It would cost every node 10 MiB, and every start of one a tenth of a second.
 """
@@ -16,6 +16,7 @@ from __future__ import annotations
 import hashlib
 import re
 import time
+from collections import Counter
 from contextlib import contextmanager, suppress
 from functools import cache, partial
 from importlib import resources
@@ -30,8 +31,9 @@ from orbit.mysql.connection.session import READ_VERSION, is_oceanbase
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import NotCommitted, Stage, classify
 from orbit.mysql.explanations import explanation
+from orbit.protocol.version import VERSION
 from orbit.server.records import baseline, fence
-from orbit.server.records.layout import EMBEDDED, PREFIX, VERSION_TABLE
+from orbit.server.records.layout import COMPATIBILITY, EMBEDDED, PREFIX, VERSION_TABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -44,20 +46,20 @@ if TYPE_CHECKING:
 
 LOCK_TIMEOUT_S: Final = 60
 """How long to wait for another migration. Creating an index on a large table can take longer; then this one fails."""
-METADATA_LOCK_TIMEOUT_S: Final = 30
-"""How long DDL waits for transactions on its table. During this time, it blocks all new transactions on the table."""
-ROW_LOCK_TIMEOUT_S: Final = 30
+METADATA_LOCK_TIMEOUT_S: Final = 1
+"""How long DDL waits for transactions on its table, while it blocks all new ones. MySQL allows nothing shorter."""
+ROW_LOCK_TIMEOUT_S: Final = 2
+"""A statement that rewrites rows keeps those locked that it has changed so far."""
+LOCK_PAUSE_S: Final = 2.0
+"""After a wait in vain, the transactions that it has held up get this time."""
+LOCK_TRIES: Final = 20
 READ_BUDGET_S: Final = 5.0
-
-FIRST_COMPATIBLE: Final = "0028"
-"""The revisions after this one only add. Nodes from before it need exactly their own revision."""
-_OLDEST_USABLE: Final = {"0048": "0043"}
-"""For a head revision, the oldest one on which its nodes work, without the newer features; see `unmigrated`."""
 
 TABLE_ACCESS_DENIED: Final = 1142
 NO_SUCH_TABLE: Final = 1146
 
-_HARM: Final = "this migration harms running nodes of 0.1.0: they stop being ready, and their tasks can fail"
+_LOCK_ERRORS: Final = frozenset({1205, 1213})
+"""A wait has timed out, or would never have ended."""
 _MIGRATE: Final = "`manage.py migrate` or `receiver migrate`" if EMBEDDED else "orbit-admin migrate"
 _DECLARATION: Final = re.compile(r"Orbit, compatible with ([0-9]{4})")
 _REVISION_FILE: Final = re.compile(r"r([0-9]{4})_")
@@ -65,9 +67,9 @@ _CURRENT: Final = text(
     "SELECT version_num, (SELECT table_comment FROM information_schema.tables"
     f" WHERE table_schema = DATABASE() AND table_name = '{VERSION_TABLE}') FROM {VERSION_TABLE}"
 )
-_NODE_CONNECTIONS: Final = (
-    "SELECT COUNT(*) FROM information_schema.processlist JOIN performance_schema.{} ON processlist_id = id"
-    " WHERE db = DATABASE() AND attr_name = 'program_name' AND attr_value REGEXP '^node-'"
+_HOLDERS: Final = (
+    "SELECT DISTINCT object_schema, processlist_id FROM performance_schema.metadata_locks"
+    " JOIN performance_schema.threads ON thread_id = owner_thread_id WHERE object_name = '{}'"
 )
 _LOCK: Final = text("SELECT GET_LOCK(:name, :seconds)")
 _UNLOCK: Final = text("SELECT RELEASE_LOCK(:name)")
@@ -99,55 +101,27 @@ def migrate(
     *,
     revision: str = "head",
     lock_timeout_s: int = LOCK_TIMEOUT_S,
-    force: bool = False,
     warn: Callable[[str], object] = lambda _: None,
 ) -> None:
     """Run the missing revisions, up to `revision`. It is always safe to run this again.
 
     The account needs the privileges CREATE, ALTER, INDEX, and SELECT, INSERT, UPDATE, DELETE on Alembic's table. Raises
     MigrationError if the database cannot be reached or refuses a statement, if another migration holds the lock for
-    longer than `lock_timeout_s`, or if the schema is newer and not compatible.
-
-    A migration that harms nodes raises MigrationError if it sees one, unless `force` is set. It cannot see every node,
-    so otherwise it calls `warn`. Both happen before the first change.
+    longer than `lock_timeout_s`, if a transaction keeps a table locked, or if the schema is newer and not compatible.
+    `warn` is told when the migration begins to wait for such a transaction.
     """
-    from alembic.command import upgrade
-    from alembic.runtime.migration import MigrationContext
-
     target = DSN.parse(dsn, source="DSN") if isinstance(dsn, str) else dsn
-    with migrating(target, lock_timeout_s) as connection:
-        if EMBEDDED:
-            _check_fence(connection)
-        context = MigrationContext.configure(connection, opts={"version_table": VERSION_TABLE})
-        if context.get_current_revision() is not None:
-            found, comment = connection.execute(_CURRENT).one()
-            if is_compatible(head_revision(), found, comment):
-                return
-            if found < FIRST_COMPATIBLE and found != revision:
-                if not force and _sees_nodes(connection):
-                    raise MigrationError(
-                        f"a node is connected, and {_HARM}. Nothing was changed. Stop all nodes and run this"
-                        " again, or accept the harm with --force"
-                    )
-                warn(f"{_HARM}; stop any that still run")
-        elif EMBEDDED:
-            _create_embedded(connection)
-        elif inspect(connection).has_table(PREFIX + VERSION_TABLE):
-            raise MigrationError(
-                "the database has the tables of an embedded Orbit. Nothing was changed. If it is the application's, run"
-                " `manage.py migrate` or `receiver migrate`; if it is a copy for a separate Orbit, orbit-admin adopt"
-            )
-        elif _is_oceanbase(connection):
-            _create_baseline(connection)
-        config = alembic_config()
-        config.attributes["connection"] = connection
-        upgrade(config, revision)
-        connection.commit()
+    change_schema(target, partial(_upgrade, revision=revision), lock_timeout_s=lock_timeout_s, warn=warn)
 
 
-@contextmanager
-def migrating(dsn: DSN, lock_timeout_s: int = LOCK_TIMEOUT_S) -> Iterator[Connection]:
-    """Connect, and hold the lock for migrations. The errors of the database become MigrationError."""
+def change_schema(
+    dsn: DSN,
+    change: Callable[[Connection], None],
+    *,
+    lock_timeout_s: int = LOCK_TIMEOUT_S,
+    warn: Callable[[str], object] = lambda _: None,
+) -> None:
+    """Call `change` with the lock for migrations, and again while a table is in use. Raises MigrationError."""
     from alembic.util import CommandError
 
     open_connection = partial(
@@ -156,7 +130,7 @@ def migrating(dsn: DSN, lock_timeout_s: int = LOCK_TIMEOUT_S) -> Iterator[Connec
     engine = create_engine("mysql+pymysql://", creator=open_connection, poolclass=NullPool)
     try:
         with engine.connect() as connection, _locked(connection, dsn, lock_timeout_s):
-            yield connection
+            _between_transactions(connection, change, warn)
     except CommandError:
         # Alembic does not know the recorded revision, so it is from another version.
         raise MigrationError("the database's schema is from another version of the platform") from None
@@ -184,13 +158,14 @@ async def check_schema(pool: LanePool) -> None:
         if failure.errno != NO_SUCH_TABLE:
             raise
         found = {}
-    if len(found) == 1 and _OLDEST_USABLE.get(head_revision(), head_revision()) <= min(found) <= head_revision():
+    if len(found) == 1 and all(is_compatible(head_revision(), *row) for row in found.items()):
         return
-    if len(found) != 1 or not all(is_compatible(head_revision(), *row) for row in found.items()):
-        raise UnknownSchema(
-            f"the database has schema revision {', '.join(found) or 'none'}, but this version needs {head_revision()};"
-            f" run {_MIGRATE} in the same version"
-        )
+    is_newer = max(found, default="") > head_revision()
+    advice = "install the version that has migrated it" if is_newer else f"run {_MIGRATE} in this version"
+    raise UnknownSchema(
+        f"the database has schema revision {', '.join(found) or 'none'}, but version {VERSION} needs {head_revision()};"
+        f" {advice}"
+    )
 
 
 def alembic_config() -> Config:
@@ -222,6 +197,65 @@ def _locked(connection: Connection, dsn: DSN, timeout_s: int) -> Iterator[None]:
         if not connection.invalidated:
             with suppress(DBAPIError):
                 connection.scalar(_UNLOCK, {"name": lock_name(dsn)})
+
+
+def _between_transactions(
+    connection: Connection, change: Callable[[Connection], None], warn: Callable[[str], object]
+) -> None:
+    """Repeat `change` until it gets its locks. One long wait would stop everybody else who uses the table."""
+    failures: Counter[str] = Counter()
+    while True:
+        try:
+            return change(connection)
+        except DBAPIError as error:
+            if _errno(error.orig) not in _LOCK_ERRORS or error.statement is None:
+                raise
+            statement = error.statement
+        connection.rollback()
+        tables = inspect(connection).get_table_names()
+        table = next((word for word in re.findall(r"\w+", statement) if word in tables), VERSION_TABLE)
+        failures[statement] += 1
+        if failures[statement] == 1:
+            warn(f"waiting for an open transaction that has used the table {table}")
+        if failures[statement] >= LOCK_TRIES:
+            raise MigrationError(
+                f"the table {table} cannot be changed while a transaction that has used it stays open. End that"
+                f" transaction, and run this again. An administrator finds it with: {_HOLDERS.format(table)}"
+            )
+        time.sleep(LOCK_PAUSE_S)
+
+
+def _upgrade(connection: Connection, revision: str) -> None:
+    from alembic.command import upgrade
+    from alembic.runtime.migration import MigrationContext
+
+    if EMBEDDED:
+        _check_fence(connection)
+    context = MigrationContext.configure(connection, opts={"version_table": VERSION_TABLE})
+    if context.get_current_revision() is not None:
+        if is_compatible(head_revision(), *connection.execute(_CURRENT).one()):
+            _declare_compatibility(connection)  # a run may have stopped just before that
+            return
+    elif EMBEDDED:
+        _create_embedded(connection)
+    elif inspect(connection).has_table(PREFIX + VERSION_TABLE):
+        raise MigrationError(
+            "the database has the tables of an embedded Orbit. Nothing was changed. If it is the application's, run"
+            " `manage.py migrate` or `receiver migrate`; if it is a copy for a separate Orbit, orbit-admin adopt"
+        )
+    elif _is_oceanbase(connection):
+        _create_baseline(connection)
+    config = alembic_config()
+    config.attributes["connection"] = connection
+    upgrade(config, revision)
+    connection.commit()
+    _declare_compatibility(connection)
+
+
+def _declare_compatibility(connection: Connection) -> None:
+    found, comment = connection.execute(_CURRENT).one()
+    if found == head_revision() and comment != COMPATIBILITY:
+        connection.exec_driver_sql(f"ALTER TABLE {VERSION_TABLE} COMMENT '{COMPATIBILITY}'")
 
 
 def _is_oceanbase(connection: Connection) -> bool:
@@ -257,21 +291,11 @@ def _create_baseline(connection: Connection) -> None:
     connection.commit()
 
 
-def _sees_nodes(connection: Connection) -> bool:
-    """Whether a node is connected to this database. Its sweeper keeps a connection open, even without any load.
-
-    Nodes of other accounts are only visible with PROCESS and with SELECT on performance_schema.
-    """
-    for table in ("session_connect_attrs", "session_account_connect_attrs"):
-        try:
-            return bool(connection.scalar(text(_NODE_CONNECTIONS.format(table))))
-        except DBAPIError as error:
-            if error.orig is None or error.orig.args[0] not in {TABLE_ACCESS_DENIED, NO_SUCH_TABLE}:
-                raise
-    return False
+def _errno(origin: BaseException | None) -> int | None:
+    errno = origin.args[0] if origin is not None and origin.args else None
+    return errno if isinstance(errno, int) else None
 
 
 def _describe(origin: BaseException | None) -> str:
-    errno = origin.args[0] if origin is not None and origin.args else None
-    number = errno if isinstance(errno, int) else None
+    number = _errno(origin)
     return explanation(number, classify(Stage.WORKING, number))

@@ -1,24 +1,20 @@
 """The SQL for the settings of queues."""
 
-from typing import Any, Final
+from typing import Final
 
-from sqlalchemy import bindparam, func, literal_column, select, update
+from sqlalchemy import bindparam, func, select, update
 
 from orbit.mysql.statement import Statement, bound, compile_statement, compile_whole, same
 from orbit.server.records.tables import namespaces, queues
-from orbit.server.records.unmigrated import column_or_null
 
-_SETTINGS: Final[list[Any]] = [
-    *(column for column in queues.c if column.name not in {"paused_names", "kinds_by_name"}),
-    literal_column(column_or_null(queues.c.paused_names, f"{queues}.queue_id")).label("paused_names"),
-]
+_SETTINGS: Final = [column for column in queues.c if column.name != "kinds_by_name"]
 _NAMED: Final = select(*_SETTINGS, namespaces.c.name.label("namespace")).join_from(
     queues, namespaces, queues.c.namespace_id == namespaces.c.namespace_id
 )
 COLUMNS: Final = _NAMED.selected_columns.keys()
 READ: Final = compile_statement(_NAMED.where(same(queues, "queue_id")))
 ALL: Final = compile_whole(_NAMED)
-KINDS_BY_NAME: Final = Statement(f"SELECT {column_or_null(queues.c.kinds_by_name, '%s')}", ("queue_id",))
+KINDS_BY_NAME: Final = compile_statement(select(queues.c.kinds_by_name).where(same(queues, "queue_id")))
 EXISTS: Final = compile_statement(select(queues.c.queue_id).where(same(queues, "queue_id", "namespace_id")))
 LOCK: Final = compile_statement(
     select(queues.c.namespace_id, func.utc_timestamp(6)).where(same(queues, "queue_id")).with_for_update()

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.statement import Statement
 from orbit.server.records.tables import attempts, tasks, worker_instances
-from orbit.server.records.unmigrated import column_or_null
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -19,13 +18,11 @@ TASKS_MOST: Final = 100
 
 _HELD: Final = "held.instance_id = worker.instance_id AND held.state IN ('LEASED', 'RUNNING')"
 _DESCRIBED: Final = ("name", "host", "pid", "queue_names", "key_ids")
-_DESCRIPTION: Final = ", ".join(column_or_null(worker_instances.c[name], "worker.instance_id") for name in _DESCRIBED)
 COLUMNS: Final = ("instance_id", *_DESCRIBED, "capacity", "draining", "started_at", "seen_at")
 WITH_SESSION: Final = Statement(
     f"""
-    SELECT /*+ INDEX(worker ix_worker_instances_session) */
-           instance_id, {_DESCRIPTION}, capacity_max, drain, created_at, updated_at
-      FROM {worker_instances} AS worker
+    SELECT instance_id, {", ".join(_DESCRIBED)}, capacity_max, drain, created_at, updated_at
+      FROM {worker_instances} AS worker FORCE INDEX (ix_worker_instances_session)
      WHERE queue_id = %s AND session_until > UTC_TIMESTAMP(6)
        AND (NOT drain OR EXISTS (SELECT 1 FROM {attempts} AS held FORCE INDEX (ix_attempts_instance) WHERE {_HELD}))
      ORDER BY session_until DESC
@@ -33,8 +30,7 @@ WITH_SESSION: Final = Statement(
     """,
     ("queue_id",),
 )
-"""A worker that drains and holds nothing will never work again. So it needs no message to say that it has stopped.
-Unlike FORCE INDEX, the hint is no error before the migration has added the index."""
+"""A worker that drains and holds nothing will never work again. So it needs no message to say that it has stopped."""
 HELD_TASKS: Final = Statement(
     f"""
     SELECT STRAIGHT_JOIN worker.instance_id, task.task_id
@@ -49,7 +45,7 @@ HELD_TASKS: Final = Statement(
 )
 _OF_LAST_ATTEMPTS: Final = Statement(
     f"""
-    SELECT STRAIGHT_JOIN task.task_id, {column_or_null(worker_instances.c.name, "attempt.instance_id")}
+    SELECT STRAIGHT_JOIN task.task_id, (SELECT name FROM {worker_instances} WHERE instance_id = attempt.instance_id)
       FROM {tasks} AS task FORCE INDEX (PRIMARY)
       JOIN {attempts} AS attempt FORCE INDEX (uq_attempts_epoch)
         ON attempt.task_id = task.task_id AND attempt.epoch = task.attempt_count

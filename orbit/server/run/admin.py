@@ -32,17 +32,17 @@ def main() -> None:
 
 
 @main.command()
-@click.option("--force", is_flag=True, help="Migrate even if this harms nodes that are connected.")
-def migrate(*, force: bool) -> None:
+def migrate() -> None:
     """Update the database to the schema of this version.
 
-    Nodes can go on meanwhile, except those of 0.1.0: if one of them is seen, nothing is changed. A newer schema that is
-    compatible stays as it is.
+    Nodes of the previous release can go on meanwhile; stop all earlier ones first. If an open transaction has used a
+    table, this tries for a minute, and holds up others for a second at a time. A newer schema that is compatible stays
+    as it is.
     """
     dsn = database()
     with errors_end_the_command():
         run(check_server_of(dsn))
-        bring_up_to_date(dsn, force=force, warn=lambda harm: click.echo(f"Warning: {harm}", err=True))
+        bring_up_to_date(dsn, warn=lambda text: click.echo(text, err=True))
         write_lines("orbit_schema_migrated=true")
 
 

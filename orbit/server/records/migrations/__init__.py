@@ -3,7 +3,8 @@
 MySQL commits each DDL statement separately. So a revision has exactly one statement, which can be repeated: after a
 crash between the statement and the update of `alembic_version`, the next run repeats it. Never change an existing
 revision. `tables.py` has the result of all revisions, and a test compares both. There are no downgrades; restore a
-backup instead. A new revision only adds, because older nodes go on using the schema.
+backup instead. A revision may add and may rewrite rows, but the last release's nodes go on using the schema. It is
+also repeated if it has not got its locks at once.
 
 OceanBase begins with `oceanbase.sql`. Each later revision must run on both engines; see `present.collation`.
 An embedded schema begins with `records.baseline`. So each revision after 0043 names its table with `layout.table_name`,

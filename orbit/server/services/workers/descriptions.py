@@ -6,12 +6,10 @@ import json
 from functools import partial
 from typing import TYPE_CHECKING
 
-from orbit.mysql.errors import NotCommitted
 from orbit.protocol.encrypted import key_id_in
 from orbit.server.decide import queue_names
 from orbit.server.records import instances as sql
 from orbit.server.records import queues as queue_sql
-from orbit.server.records.unmigrated import UNKNOWN_COLUMN
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -20,21 +18,15 @@ if TYPE_CHECKING:
     from orbit.server.services.workers.session import Session
 
 
-async def store(platform: Platform, session: Session, description: Description) -> bool:
-    """Store an instance's first description. Return False if the tables still lack the columns.
+async def store(platform: Platform, session: Session, description: Description) -> None:
+    """Store an instance's first description.
 
     A later one is ignored, so that a worker of the last deploy that connects again does not overrule a newer one.
     Raises the errors of `LanePool.run`. Safe to repeat and to cancel.
     """
     instance, budget_s = {"instance_id": session.instance_id}, platform.limits.transaction_s
-    try:
-        if await platform.pool.read(lambda tx: tx.fetch_one(sql.NAME, instance), budget_s=budget_s) == (None,):
-            await platform.pool.run_again(partial(_write, session, description), budget_s=budget_s)
-    except NotCommitted as failure:
-        if failure.errno != UNKNOWN_COLUMN:
-            raise
-        return False
-    return True
+    if await platform.pool.read(lambda tx: tx.fetch_one(sql.NAME, instance), budget_s=budget_s) == (None,):
+        await platform.pool.run_again(partial(_write, session, description), budget_s=budget_s)
 
 
 async def _write(session: Session, description: Description, tx: Transaction) -> None:

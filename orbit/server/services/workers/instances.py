@@ -126,11 +126,10 @@ async def announce(platform: Platform, session: Session, capacity: Capacity) -> 
         if capacity.sequence != 1:
             raise ApiError(ErrorCode.INVALID_ARGUMENT, "body.description: needs the sequence 1")
         session.kinds_by_name = queue_names.described(capacity.description.queue_names)
-        session.unstored = capacity.description
     if capacity.sequence == 1:
         _choose_backlog(platform, session)
-    if session.unstored is not None and await descriptions.store(platform, session, session.unstored):
-        session.unstored = None
+    if capacity.description is not None:
+        await descriptions.store(platform, session, capacity.description)
     now = await platform.write(work)
     return _welcome(
         session,

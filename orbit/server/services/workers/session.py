@@ -9,7 +9,7 @@ from orbit.server.decide.backlog import Backlog, KeyWalk
 
 if TYPE_CHECKING:
     from orbit.protocol.json.values import Secret
-    from orbit.protocol.worker.frames import Capability, Description
+    from orbit.protocol.worker.frames import Capability
     from orbit.server.decide import queue_names
 
 
@@ -18,8 +18,7 @@ class Session:
     """One session of an instance, for one connection.
 
     The first capacity sets `groups` and `kinds_by_name`. `paused_names` is the queue's column as it was last read, and
-    `backlog` is replaced when one of these three changes. `unstored` is the description until the database has it.
-    Before the migration, each capacity tries again. Workers with the same `registration` can run the same tasks.
+    `backlog` is replaced when one of these three changes. Workers with the same `registration` can run the same tasks.
     """
 
     instance_id: str
@@ -36,7 +35,6 @@ class Session:
     groups: tuple[int, ...] = field(default=(), compare=False)
     kinds_by_name: queue_names.KindsByName = field(default_factory=dict, repr=False, compare=False)
     paused_names: str | None = field(default=None, compare=False)
-    unstored: Description | None = field(default=None, repr=False, compare=False)
 
     def lease_secret(self, attempt_id: str) -> Secret:
         """Calculate the secret of an attempt. The database only has its digest, so this is done again in each

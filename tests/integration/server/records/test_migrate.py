@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import threading
 from collections.abc import Iterator
@@ -18,10 +17,10 @@ from sqlalchemy.schema import CreateIndex, CreateTable
 
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import DIALECT
+from orbit.protocol.version import VERSION
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.records.migrate import (
-    FIRST_COMPATIBLE,
     MigrationError,
     UnknownSchema,
     alembic_config,
@@ -32,6 +31,7 @@ from orbit.server.records.migrate import (
     migrate,
 )
 from orbit.server.records.tables import metadata
+from tests.compat.releases import NEWEST, RELEASES
 from tests.support.database import admin
 from tests.support.database.lanes import closing
 from tests.support.platform.databases import fresh_platform
@@ -213,6 +213,16 @@ def test_a_schema_of_another_version_is_left_alone(mysql: MySQLServer, migrated_
     assert ask(mysql, migrated_dsn, "SELECT version_num FROM alembic_version") == [("9999",)]
 
 
+def test_a_migration_admits_the_last_release_and_no_earlier_one(mysql: MySQLServer, migrated_dsn: DSN) -> None:
+    ask(mysql, migrated_dsn, "ALTER TABLE alembic_version COMMENT 'Orbit, compatible with 0028'")
+
+    migrate(migrated_dsn)
+
+    comment = comment_of(mysql, migrated_dsn)
+    assert is_compatible(LAST_RELEASE, head_revision(), comment)
+    assert not is_compatible(f"{int(LAST_RELEASE) - 1:04}", head_revision(), comment)
+
+
 def test_a_refusal_says_the_number_and_neither_password_nor_text(empty_dsn: DSN) -> None:
     wrong = empty_dsn.with_account(empty_dsn.user, "my-secret")
 
@@ -232,15 +242,13 @@ async def test_a_server_serves_a_compatible_schema_and_no_other(
             await check_schema(pool)
 
     async def refused(dsn: DSN) -> None:
-        with pytest.raises(UnknownSchema, match=f"needs {head_revision()}"):
+        with pytest.raises(UnknownSchema, match=f"{VERSION} needs {head_revision()}"):
             await check(dsn)
 
     root = mysql.admin.with_database(migrated_dsn.database)
     await refused(empty_dsn)
     await check(migrated_dsn)
-    await admin.sql(root, "UPDATE alembic_version SET version_num = '0043'")
-    await check(migrated_dsn)  # it only lacks features
-    await admin.sql(root, "UPDATE alembic_version SET version_num = '0042'")
+    await admin.sql(root, "UPDATE alembic_version SET version_num = %s", revisions()[-2])
     await refused(migrated_dsn)
     await admin.sql(root, "UPDATE alembic_version SET version_num = '9999'")
     await check(migrated_dsn)
@@ -249,11 +257,22 @@ async def test_a_server_serves_a_compatible_schema_and_no_other(
         await refused(migrated_dsn)
 
 
-HARMLESS = re.compile(r"\s*(SELECT|SHOW|DESCRIBE|CREATE TABLE|CREATE INDEX|ALTER TABLE|UPDATE alembic_version)\s")
+LAST_RELEASE = RELEASES[NEWEST].platform
+HARMLESS = re.compile(r"\s*(SELECT|SHOW|DESCRIBE|CREATE TABLE|CREATE INDEX|ALTER TABLE|UPDATE|INSERT|COMMIT)\b")
+
+
+def comment_of(mysql, dsn):
+    ((comment,),) = ask(
+        mysql,
+        dsn,
+        "SELECT table_comment FROM information_schema.tables"
+        " WHERE table_schema = DATABASE() AND table_name = 'alembic_version'",
+    )
+    return comment
 
 
 def harm(mysql, dsn, before, statements):
-    """What has happened since the shape `before` that is more than an addition."""
+    """What has happened since the shape `before` that can harm the last release's nodes."""
     after = shape(mysql, dsn)
     found = [statement for statement in statements if not HARMLESS.match(statement)]
     tables = {row[0] for row in before["tables"]}
@@ -263,21 +282,16 @@ def harm(mysql, dsn, before, statements):
         found += [f"changed or removed: {row}" for row in old - new]
         for row in (row for row in new - old if row[0] in tables):
             if what == "constraints" or (what == "columns" and row[3:5] == ("NO", None)):
-                found.append(f"can refuse the rows of older nodes: {row}")
-    ((comment,),) = ask(
-        mysql,
-        dsn,
-        "SELECT table_comment FROM information_schema.tables"
-        " WHERE table_schema = DATABASE() AND table_name = 'alembic_version'",
-    )
-    return found if is_compatible(FIRST_COMPATIBLE, "9999", comment) else [*found, "not declared compatible"]
+                found.append(f"can refuse the rows of the last release: {row}")
+    comment = comment_of(mysql, dsn)
+    return found if is_compatible(LAST_RELEASE, "9999", comment) else [*found, "not declared compatible"]
 
 
 @pytest.mark.long
-def test_new_revisions_only_add_and_stay_compatible(mysql, empty_dsn):
+def test_new_revisions_suit_the_nodes_of_the_last_release(mysql, empty_dsn):
     known, statements = revisions(), []
     assert known == [f"{number + 1:04}" for number in range(len(known))], "nodes compare revisions by their numbers"
-    first = known.index(FIRST_COMPATIBLE)
+    first = known.index(LAST_RELEASE)
     migrate(empty_dsn, revision=known[first - 1])
 
     def note(_connection, _cursor, statement, *_):
@@ -291,7 +305,7 @@ def test_new_revisions_only_add_and_stay_compatible(mysql, empty_dsn):
             assert harm(mysql, empty_dsn, before, statements) == [], revision
     finally:
         event.remove(Engine, "before_cursor_execute", note)
-    assert any(statement.startswith("ALTER") for statement in statements)
+    assert any(statement.startswith("UPDATE alembic_version") for statement in statements)
 
 
 @pytest.mark.long
@@ -312,25 +326,3 @@ def test_more_than_an_addition_is_noticed(mysql, migrated_dsn):
         before = shape(mysql, migrated_dsn)
         ask(mysql, migrated_dsn, statement)
         assert bool(harm(mysql, migrated_dsn, before, [statement])) == harms, statement
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(("program", "force"), [("node", True), ("backup", False)])
-async def test_only_a_node_stops_a_harmful_migration(mysql, empty_dsn, program, force):
-    await asyncio.to_thread(migrate, empty_dsn, revision="0016")
-    before, warned_at = await asyncio.to_thread(shape, mysql, empty_dsn), []
-    pool = LanePool(empty_dsn, 1, name=program)
-    try:
-        with pytest.raises(UnknownSchema):
-            await check_schema(pool)
-        if force:
-            for account in (empty_dsn, mysql.admin.with_database(empty_dsn.database)):
-                with pytest.raises(MigrationError, match="a node is connected"):
-                    await asyncio.to_thread(migrate, account)
-        await asyncio.to_thread(
-            migrate, empty_dsn, force=force, warn=lambda _: warned_at.append(shape(mysql, empty_dsn))
-        )
-        await check_schema(pool)
-    finally:
-        await pool.close()
-    assert warned_at == [before]

@@ -1,7 +1,5 @@
 """Orbit finds tasks by Celery's id, and counts those that are due."""
 
-from asyncio import to_thread
-
 import pytest
 
 from orbit.cli.misses import misses
@@ -12,8 +10,6 @@ from orbit.protocol.celery_names import name_of
 from orbit.sdk import OrbitClient, TaskState
 from orbit.sdk.task_ids import find_task
 from orbit.server.records import celery, figures
-from orbit.server.records.layout import VERSION_TABLE
-from orbit.server.records.migrate import migrate
 from orbit.server.records.tables import tasks
 from tests.integration.server.services.tasks.test_causes import credentials_of
 from tests.support.database import admin
@@ -82,20 +78,6 @@ async def test_another_application_does_not_find_it(client, node, platform_dsn):
     await send(client, "order-17")
     async with OrbitClient(node.base_url, credentials_of(await fresh_credentials(platform_dsn))) as stranger:
         assert await find_task(stranger, "order-17") is None
-
-
-@pytest.mark.not_on_oceanbase
-@pytest.mark.long
-async def test_a_task_from_before_the_migration_is_found_before_and_after_it(client, mysql, platform_dsn):
-    root = mysql.admin.with_database(platform_dsn.database)
-    await admin.sql(root, f"DROP INDEX ix_tasks_label_id ON {tasks}")
-    await admin.sql(root, f"UPDATE {VERSION_TABLE} SET version_num = '0043'")
-    try:
-        task_id = await send(client, "order-17")
-        assert await found(client, "order-17") == [task_id]
-    finally:
-        await to_thread(migrate, root)
-    assert await found(client, "order-17") == [task_id]
 
 
 async def test_only_due_tasks_are_counted(client):
