@@ -200,7 +200,7 @@ def _messaging(name: str, kind: str, queue_id: str) -> dict[str, str | int]:
 
 
 def _key_of(event: Event) -> dict[str, str]:
-    return {"orbit.key": event.key} if event.key else {}  # the events of an older Orbit have none
+    return {"orbit.key": event.key} if event.key else {}  # some stored events have none
 
 
 def _child_of(parent: TraceContext | None) -> Context:

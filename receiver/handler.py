@@ -1,7 +1,4 @@
-"""The earlier paths of names in `receiver.core.handler`, which programs import and stored exceptions name."""
+"""The paths that stored exceptions name; see `receiver.core.handler.stored_paths`."""
 
-# These three add their earlier paths to `sys.modules`, where an import of them then looks.
-from receiver.core.handler import errors, guard, origin  # noqa: F401
-from receiver.core.handler.transaction import OnResult, Transaction
-
-__all__ = ["OnResult", "Transaction"]
+# These add their stored paths to `sys.modules`, where an import of them then looks.
+from receiver.core.handler import errors, guard, origin, transaction  # noqa: F401

@@ -71,7 +71,7 @@ def task_of(members: Mapping[str, strict.Value]) -> SubmitTask:
             raise InvalidRequest("not_before: cannot be given together with delay_ms")
         if task.latest_start_at and parse_time(task.not_before, "") >= parse_time(task.latest_start_at, ""):
             raise InvalidRequest("not_before (--not-before): must be before latest_start_at (--latest-start)")
-    # An older Orbit does not know the member.
+    # No delay has one form, also in the template of a schedule.
     return msgspec.structs.replace(task, delay_ms=msgspec.UNSET) if task.delay_ms == 0 else task
 
 

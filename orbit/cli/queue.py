@@ -83,32 +83,28 @@ def pause(queue_id: str | None, *, queue_name: str | None, as_json: bool) -> Non
         try:
             out(await client.pause_queue(queue_id or client.credentials.queue_id, queue_name=queue_name))
         except HTTPError as error:
-            if queue_name is not None and queue_id in {None, client.credentials.queue_id}:
-                await _explain_refusal(client, error, queue_name)
+            is_own = queue_id in {None, client.credentials.queue_id}
+            if queue_name is not None and is_own and error.code == ErrorCode.NOT_FOUND:
+                await _explain_unknown_name(client, queue_name)
             raise
         if queue_name is not None:
-            await _warn_of_older_workers(client)
+            await _warn_of_undescribed_workers(client)
 
     run(work)
 
 
-async def _explain_refusal(client: OrbitClient, error: HTTPError, queue_name: str) -> None:
-    """Raise Failed if the list of workers tells more than the refusal does. Safe to cancel."""
-    try:
+async def _explain_unknown_name(client: OrbitClient, queue_name: str) -> None:
+    """Raise Failed with the known names, if the credential can list them. Safe to cancel."""
+    with suppress(HTTPError):
         known = ", ".join((await client.list_workers()).queue_names)
-    except HTTPError as unlisted:
-        if unlisted.code == ErrorCode.NOT_FOUND:
-            raise Failed("Orbit's node is too old to pause a queue name; upgrade it") from None
-        return
-    if error.code == ErrorCode.NOT_FOUND:
-        hint = f"the known ones are: {known}" if known else "migrate the tables, and run a worker of 0.7.0 or later"
+        hint = f"the known ones are: {known}" if known else "start a worker first"
         raise Failed(printable(f"no worker has described a queue with the name {queue_name!r}; {hint}")) from None
 
 
-async def _warn_of_older_workers(client: OrbitClient) -> None:
+async def _warn_of_undescribed_workers(client: OrbitClient) -> None:
     with suppress(OrbitError):  # the pause holds, also for a credential that cannot list workers
-        if older := sum(not worker.name for worker in (await client.list_workers()).workers):
-            say(f"workers that ignore this pause, because they or their nodes are older than 0.7.0: {older}")
+        if count := sum(not worker.name for worker in (await client.list_workers()).workers):
+            say(f"workers that ignore this pause, because they have not described their queues: {count}")
 
 
 @queue.command()

@@ -17,7 +17,7 @@ from orbit.cli.misses import has_unknown_cause, misses
 from orbit.cli.pages import every
 from orbit.cli.resends import skip_resent, warn_if_resent, warn_of_resent
 from orbit.cli.run import FAILURE, key_option, operation_key, run, say
-from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_retried
+from orbit.cli.selection import RETRIABLE, Selection, selection_options
 from orbit.cli.task_ids import task_to_change
 from orbit.cli.watch import TASK_FIRST
 from orbit.protocol.celery import is_continued
@@ -253,7 +253,7 @@ def resolve(
         return "resolved"
 
     def skip(task: TaskSummary) -> str | None:
-        replaced = not include_retried and was_retried(task)
+        replaced = not include_retried and task.retried
         return f"{_RETRIED}; to resolve them too, add --include-retried" if replaced else None
 
     change = Change(verb="resolve", outcomes=("resolved",), states=_REVIEW, call=call, skip_listed=skip)
@@ -294,7 +294,7 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
         return
 
     def skip(task: TaskSummary) -> str | None:
-        if was_retried(task) or is_continued(task.state, task.error_code):
+        if task.retried or is_continued(task.state, task.error_code):
             return _RETRIED
         return "retries that did not succeed; to retry them, add --again" if task.retry_of and not again else None
 

@@ -26,6 +26,7 @@ from orbit.sdk import (
     TransportError,
     new_operation_key,
 )
+from orbit.sdk.version import check_version
 from orbit.terminal.printer import Printer
 from orbit.terminal.shell import option
 
@@ -74,6 +75,7 @@ def run(work: Callable[[OrbitClient], Awaitable[None]], *, key: str | None = Non
 
     async def with_client() -> None:
         async with OrbitClient.from_environment(variables) as client:
+            await _check_node(client)
             await work(client)
 
     try:
@@ -91,6 +93,17 @@ def run(work: Callable[[OrbitClient], Awaitable[None]], *, key: str | None = Non
         # Log only classes and positions, because the text of an unexpected error can contain secrets.
         _log.exception("unexpected error")
         fail(f"unexpected {type(error).__name__}; the log has its position in the code")
+
+
+async def _check_node(client: OrbitClient) -> None:
+    """Raise NodeTooOld, or Failed if the node is reached but does not tell its version. Safe to cancel."""
+    try:
+        answer = await client.get_permissions()
+    except (HTTPError, TransportError) as error:
+        if isinstance(error, TransportError) and not error.outcome_unknown:
+            return  # without a connection, the command's own errors say more, such as that of a wrong argument
+        raise Failed(_sentence(error, None, _IF_TAKEN)) from None  # without the key, because nothing was done
+    check_version(answer.version)
 
 
 def _variables() -> Mapping[str, str]:

@@ -9,19 +9,16 @@ from datetime import datetime
 from typing import Final, NamedTuple, Self
 
 import click
-from msgspec import UNSET
 
-from orbit.cli.run import Failed, once
+from orbit.cli.run import once
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
-from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.causes import readable
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import HTTPError, OrbitClient, TaskCause, TaskPage, TaskState, TaskSummary
+from orbit.sdk import OrbitClient, TaskCause, TaskPage, TaskState, TaskSummary
 from orbit.terminal.options import option_group
 from orbit.terminal.times import Since
 
 RETRIABLE: Final = (TaskState.NEEDS_REVIEW, TaskState.FAILED, TaskState.CANCELLED)
-TOO_OLD: Final = "Orbit's node is too old to tell the causes of tasks and which were retried; upgrade it"
 
 _LINE_NUMBER: Final = re.compile(r"(:[0-9]+)+$")
 selection_options: Final = option_group(
@@ -37,7 +34,7 @@ selection_options: Final = option_group(
         "causes",
         metavar="TEXT",
         multiple=True,
-        callback=lambda _, __, given: tuple(map(readable, given)),  # it may be copied from an older node's page
+        callback=lambda _, __, given: tuple(map(readable, given)),  # it may be copied from a stored report
         help="Only those with this cause, such as 'KeyError at shop.py:14', 'KeyError at shop.py' or KeyError, or with"
         " this error code; repeat it for several. A cause that no searched task has gives the exit code 1.",
     ),
@@ -100,9 +97,7 @@ class Selection:
             raise click.UsageError("--exact needs --cause")
 
     def has(self, task: TaskSummary) -> bool:
-        """Return whether a task meets all conditions. Raises Failed if the node does not tell."""
-        if self.causes:
-            require_newer_node(task)
+        """Return whether a task meets all conditions."""
         recent = self.since is None or parse_time(task.updated_at, "updated_at") >= self.since
         return recent and self.has_kind(Kind.of_task(task))
 
@@ -114,22 +109,4 @@ class Selection:
 
     async def page(self, client: OrbitClient, state: TaskState, after: str | None, limit: int) -> TaskPage:
         """Read a page of the tasks in a state. The caller must still check each with `has`."""
-        try:
-            return await client.list_tasks(state, after=after, limit=limit, since=self.since)
-        except HTTPError as error:
-            if self.since is None or error.code != ErrorCode.INVALID_ARGUMENT:
-                raise
-        # An older node refuses the parameter, which only saves reading the earlier tasks.
-        return await client.list_tasks(state, after=after, limit=limit)
-
-
-def was_retried(task: TaskSummary) -> bool:
-    """Return whether a retry has replaced a task. Raises Failed if the node does not tell."""
-    require_newer_node(task)
-    return task.retried is True
-
-
-def require_newer_node(task: TaskSummary) -> None:
-    """Raise Failed if this task comes from a node that sends neither `cause` nor `retried`."""
-    if task.state in RETRIABLE and task.retried is UNSET:
-        raise Failed(TOO_OLD)
+        return await client.list_tasks(state, after=after, limit=limit, since=self.since)

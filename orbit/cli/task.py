@@ -148,16 +148,12 @@ async def _ending(client: OrbitClient, current: Task) -> Members:
     if not (has_cause or has_body):
         return {}
     since = parse_time(current.updated_at, "updated_at")
-    try:
-        async for page in every(lambda place: client.list_tasks(current.state, after=place, since=since)):
-            for listed in page.tasks:
-                if listed.updated_at != current.updated_at:  # the list is in this order, so the task has changed
-                    return {}
-                if listed.task_id == current.task_id:
-                    return {name: value for name, value in members(listed).items() if name in {"cause", "uncommitted"}}
-    except HTTPError as error:
-        if error.code != ErrorCode.INVALID_ARGUMENT:  # an older node refuses `since`, and knows no causes
-            raise
+    async for page in every(lambda place: client.list_tasks(current.state, after=place, since=since)):
+        for listed in page.tasks:
+            if listed.updated_at != current.updated_at:  # the list is in this order, so the task has changed
+                return {}
+            if listed.task_id == current.task_id:
+                return {name: value for name, value in members(listed).items() if name in {"cause", "uncommitted"}}
     return {}
 
 

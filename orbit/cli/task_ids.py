@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from orbit.cli.run import Failed, say
 from orbit.protocol.celery import is_continued
-from orbit.runtime import advice
 from orbit.sdk import InvalidRequest, OrbitClient
 from orbit.sdk.task_ids import NamedTask, as_orbit_id, find_task
 from orbit.terminal.lines import printable
@@ -14,10 +13,9 @@ async def task_named(client: OrbitClient, typed: str) -> NamedTask:
     """Raises Failed if there is no such task, or InvalidRequest if the text is no UUID either. Safe to cancel."""
     if (found := await find_task(client, typed)) is None:
         error = Failed if as_orbit_id(typed) else InvalidRequest
-        too_old = "" if advice.embedded else ". Before 0.6.0 and its migration, Orbit can miss an id of Celery"
         raise error(
             f"there is no task {printable(typed)} (HTTP 404 NOT_FOUND). It may still be in the outbox, or have been"
-            f" removed{too_old}"
+            " removed"
         )
     return found
 

@@ -10,18 +10,17 @@ from itertools import product
 from typing import Final
 
 import click
-from msgspec import UNSET
 
 from orbit.cli.misses import has_unknown_cause, misses
 from orbit.cli.pages import PAGE, chained, print_list
-from orbit.cli.run import FAILURE, Failed, after_option, limit_option, run, say
-from orbit.cli.selection import TOO_OLD, Kind, Selection, selection_options, was_retried
+from orbit.cli.run import FAILURE, after_option, limit_option, run, say
+from orbit.cli.selection import Kind, Selection, selection_options
 from orbit.cli.task_names import NAME, TaskNames
 from orbit.cli.watch import TASK_FIRST
 from orbit.protocol.http.causes import has_place
 from orbit.runtime.advice import as_typed
 from orbit.runtime.output import write_lines
-from orbit.sdk import HTTPError, OrbitClient, OrbitError, TaskCause, TaskPage, TaskState, TaskSummary
+from orbit.sdk import OrbitClient, OrbitError, TaskCause, TaskPage, TaskState, TaskSummary
 from orbit.terminal.examples import examples
 from orbit.terminal.lines import Members, at_end, members, plain, printable, word
 from orbit.terminal.printer import Printer, json_option
@@ -100,7 +99,7 @@ def list_tasks(
 
     def wanted(task: TaskSummary) -> bool:
         searched.add(Kind.of_task(task))
-        return selection.has(task) and not (only_open and was_retried(task))
+        return selection.has(task) and not (only_open and task.retried)
 
     def wanted_in(found: TaskPage) -> list[TaskSummary]:
         return [task for task in found.tasks if wanted(task)]
@@ -152,12 +151,7 @@ async def _page_of_key(
 async def _print_causes(
     client: OrbitClient, *, out: Printer, states: Collection[TaskState], selection: Selection, only_open: bool
 ) -> None:
-    try:
-        counted, is_complete = await _groups(client, states)
-    except HTTPError as error:
-        if error.status == 404:
-            raise Failed(TOO_OLD) from None
-        raise
+    counted, is_complete = await _groups(client, states)
     groups = [
         counted_group
         for counted_group in counted
@@ -175,18 +169,12 @@ async def _print_causes(
     missed = misses(selection, {Kind.of_group(counted_group) for counted_group in counted})
     for miss in missed:
         say(str(miss))
-    if (
-        selection.causes
-        and not selection.exact
-        and any(counted_group.error_codes is UNSET for counted_group in counted)
-    ):
-        say("Orbit's node is too old to count by error code; without --causes, --cause also finds error codes")
     if is_complete and has_unknown_cause(missed):
         raise SystemExit(FAILURE)
 
 
 async def _say_causes(client: OrbitClient, states: Collection[TaskState], selection: Selection) -> None:
-    with suppress(OrbitError):  # the list is complete without the numbers, which an older node does not have
+    with suppress(OrbitError):  # the list is complete without the numbers
         counted, _ = await _groups(client, states)
         if groups := [group for group in counted if group.open and selection.has_kind(Kind.of_group(group))]:
             names = TaskNames()

@@ -15,7 +15,6 @@ schemas               the published JSON Schemas
 celery                what pages and commands read in the tasks of Celery
 celery_names          the names that the tasks of Celery and `django.tasks` have in Orbit
 encrypted             what can be known of an encrypted task without its key
-assignment_v1, attempt_v1, event, history_v1, http_v1, worker_v1  import paths for programs of an earlier release
 
 This code does no I/O and reads no clock. Client, server, receiver and the tests' fake peers all use it, so each rule of
 the protocols exists only once. Of this project, it imports only `orbit.backoff`.

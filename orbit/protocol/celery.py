@@ -83,7 +83,7 @@ def has_end(result: str) -> bool:
 def continuation_in(result: str) -> str | None:
     """Return the error code that a success stands for if its task has neither succeeded nor failed.
 
-    After an attempt with an unknown effect, a worker can only report Celery's retry as a success. Workers before 0.8.0
+    After an attempt with an unknown effect, a worker can only report Celery's retry as a success. Some stored results
     do not name the code, and with our result backend, `replace` has that of `Ignore`. Then the end's steps decide.
     """
     if (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -45,7 +45,7 @@ _REPLACEMENTS: Final = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True, init=False)
+@dataclass(frozen=True, slots=True)
 class Sandbox:
     """A running sandbox, with its accounts and credentials."""
 
@@ -55,24 +55,6 @@ class Sandbox:
     receiver_dsn: DSN
     prune_dsn: DSN
     credentials_file: Path
-
-    def __init__(  # noqa: PLR0917 - released programs pass them by position
-        self,
-        server: MySQLServer,
-        node: Node,
-        platform_dsn: DSN,
-        receiver_dsn: DSN,
-        prune_dsn: DSN | Path | None = None,
-        credentials_file: Path | None = None,
-    ) -> None:
-        """Without `prune_dsn`, the receiver's account prunes, and `credentials_file` can be the fifth argument."""
-        if credentials_file is None:
-            if not isinstance(prune_dsn, Path | str):
-                raise TypeError("Sandbox() needs credentials_file")
-            prune_dsn, credentials_file = None, prune_dsn
-        values = (server, node, platform_dsn, receiver_dsn, prune_dsn or receiver_dsn, credentials_file)
-        for field, value in zip(fields(self), values, strict=True):
-            object.__setattr__(self, field.name, value)
 
     def exports(self) -> dict[str, str]:
         """The variables that programs and commands need. The DSNs contain the passwords of the sandbox's accounts."""

@@ -332,10 +332,7 @@ class OrbitClient(ScheduleMethods):
         return await self._http.call("GET", "/v1/queues", QueuePage)
 
     async def list_workers(self) -> WorkerList:
-        """Return the workers of the credential's queue, and the application's queue names. Safe to repeat.
-
-        A node older than 0.7.0 refuses this as NOT_FOUND.
-        """
+        """Return the workers of the credential's queue, and the application's queue names. Safe to repeat."""
         return await self._http.call("GET", "/v1/worker-list", WorkerList)
 
     async def pause_queue(self, queue_id: str, *, queue_name: str | None = None) -> Queue:
@@ -420,9 +417,8 @@ class OrbitClient(ScheduleMethods):
     ) -> DeliveryPage:
         """Return one page of a subscription's deliveries, oldest first, without events and secrets. Safe to repeat.
 
-        With `state`, only those in this state. With 1 to 100 `ids`, only those deliveries; a node older than 0.4.0
-        refuses that as INVALID_ARGUMENT. Instead, 1 to 100 `event_ids` select by event, which needs a node of 0.13.0.
-        `after` is the `next` of the previous page.
+        With `state`, only those in this state. With 1 to 100 `ids`, only those deliveries. Instead, 1 to 100
+        `event_ids` select by event. `after` is the `next` of the previous page.
         """
         among = None if ids is None else ",".join(checked_id(delivery_id, "ids") for delivery_id in ids)
         events = None if event_ids is None else ",".join(checked_id(event_id, "event_ids") for event_id in event_ids)
@@ -507,8 +503,7 @@ class OrbitClient(ScheduleMethods):
         Each gets back the attempt that its last failure used, and loses its cause. This leaves out deliveries that a
         consumer has right now, and EXPIRED ones, which need `grant`.
 
-        With `keep_cause`, `list_failures` counts each until it is acknowledged, and a second call counts it again. A
-        node before 0.13.0 refuses that with INVALID_ARGUMENT.
+        With `keep_cause`, `list_failures` counts each until it is acknowledged, and a second call counts it again.
         """
         path, retried, after = f"{_subscription(subscription_id)}/failures/retry", 0, 0
         while True:

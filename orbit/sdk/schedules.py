@@ -28,7 +28,7 @@ from orbit.protocol.http.schedules import (
 from orbit.protocol.http.tasks import Name, TaskAccepted
 from orbit.protocol.json.values import parse_time
 from orbit.protocol.limits import Limits
-from orbit.sdk.errors import HTTPError, InvalidRequest, OrbitError
+from orbit.sdk.errors import HTTPError, InvalidRequest
 from orbit.sdk.http.access import Access
 from orbit.sdk.http.paths import query_of
 from orbit.sdk.http.tasks import TaskCalls
@@ -40,9 +40,6 @@ from orbit.sdk.timing import timing_of
 T = TypeVar("T")
 
 _log: Final = logging.getLogger(__name__)
-
-_UNKNOWN_PATH: Final = frozenset({"there is no such path", "this path does not exist"})
-"""What the releases without schedules answer. Their code is the same as for an unknown schedule."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +60,7 @@ class Occurrence:
 
 
 class ScheduleMethods:
-    """A part of OrbitClient. All methods need `schedules:manage`, and raise OrbitError if Orbit is too old."""
+    """A part of OrbitClient. All methods need `schedules:manage`."""
 
     limits: Limits
     _access: Access
@@ -177,8 +174,6 @@ async def _explained(call: Awaitable[T]) -> T:
     try:
         return await call
     except HTTPError as error:
-        if error.code == ErrorCode.NOT_FOUND and error.message in _UNKNOWN_PATH:
-            raise OrbitError("this Orbit node does not support schedules; upgrade all nodes") from error
         if error.code in (ErrorCode.INVALID_ARGUMENT, ErrorCode.PERMISSION_DENIED):
             # A program that fails at its start shows only a traceback, which should name the field or permission.
             error.add_note(repr(error.message))

@@ -86,7 +86,6 @@ def task_of(
         priority=whole(priority, "priority"),
         concurrency_key=UNSET if concurrency_key is None else _texts(concurrency_key, "concurrency_key"),
         labels=_texts(labels, "labels") if labels else UNSET,
-        # Not sent as 0, because an older Orbit refuses members that it does not know.
         delay_ms=milliseconds(0 if delay_s is None else delay_s, "delay_s", 0, DELAY_MS_MAX) or UNSET,
         not_before=UNSET if not_before is None else _start(not_before),
     )

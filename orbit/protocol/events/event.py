@@ -85,7 +85,7 @@ class Event:
     the node that detected the change, if it did not come from a report. The repr does not contain `text` or `result`.
 
     `key` is the producer's operation key, and `labels` are those of the submission. A manual retry keeps both, and has
-    the id of the task that it repeats in `retry_of`. These and `handler` are empty in the events of an older Orbit.
+    the id of the task that it repeats in `retry_of`. These and `handler` are empty in some stored events.
     If the repeated task was a retry too, a result has the id of the task that began these retries in `first_task_id`.
     """
 

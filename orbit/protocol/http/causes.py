@@ -17,7 +17,7 @@ class TaskCause(Struct, frozen=True, kw_only=True):
     """The tasks of one handler in one state with one cause, such as `KeyError at shop/tasks.py:14`.
 
     `retried` of them were replaced by a manual retry, and the `open` ones were not. `newest_at` is when the last one
-    got its state. `error_codes` are the different error codes of these tasks; an older node does not send them.
+    got its state. `error_codes` are the different error codes of these tasks.
     """
 
     handler: HandlerName
@@ -42,7 +42,7 @@ class TaskCauses(Struct, frozen=True, kw_only=True):
 def readable(cause: str) -> str:
     """Return a cause with the letters of any language as they are, and what cannot be printed as a Python escape.
 
-    Older workers have escaped everything but ASCII, and their reports stay stored. This gives both forms the same text.
+    Some stored reports have escapes for everything but ASCII. This gives both forms the same text.
     Applying it again changes nothing.
     """
     return "".join(sign if sign.isprintable() else ascii(sign)[1:-1] for sign in _ESCAPE.sub(_letter, cause))

@@ -18,7 +18,7 @@ class CeleryCall(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class CeleryFailure(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """An exception of the task `task_id`. Older workers report no message and no traceback."""
+    """An exception of the task `task_id`. Some stored reports have no message and no traceback."""
 
     task_id: Id
     exception: str

@@ -16,7 +16,7 @@ class TaskKind(Struct, frozen=True, kw_only=True):
 
 
 class WorkerRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A worker with a session. One of an older release has no name, host, pid and queue names.
+    """A worker with a session. One that has sent no description has no name, host, pid and queue names.
 
     `task_ids` are the tasks that it holds, or the first hundred. `key_ids` name its keys for encrypted tasks.
     """

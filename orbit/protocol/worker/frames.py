@@ -39,7 +39,6 @@ SUBPROTOCOL: Final = "pulse.worker.v1"
 PATH: Final = "/v1/workers"
 CAPACITY_MAX: Final = 1_000
 CAPABILITIES_MAX: Final = 1_000
-CAPABILITIES_MAX_OF_OLDER_NODES: Final = 64
 PID_MAX: Final = 2**32 - 1
 
 _FEATURES: Final = ("retry_after", "start_next", "groups", "description", "may_wait", "submit")

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from datetime import datetime
 from typing import Final, Never
 
-from orbit.protocol.events.delays import Delay
 from orbit.protocol.events.frames import (
     VOCABULARY,
-    Ack,
     Capacity,
     Delivery,
     Hello,
@@ -35,19 +32,6 @@ RENEWED_AFTER_SHARE: Final = 1 / 3
 """A lease is renewed after this share of its time."""
 
 
-class NeededDelay(Delay):
-    """A delay that is needed even if it costs an attempt.
-
-    A node that does not support delays only holds back a delivery that is released as started.
-    """
-
-    __slots__ = ()
-
-
-def _without_delay(release: Released) -> Released:
-    return replace(release, started=release.started or isinstance(release.delay, NeededDelay), delay=None)
-
-
 class EventConnection:
     """One consumer's connection. `read()` must run while it is used. Errors are those of `Conversation`."""
 
@@ -57,9 +41,6 @@ class EventConnection:
         """The reader calls `on_set(deliveries, deadline, renew_at)` for each set. It must not raise."""
         self._limits = limits
         self._on_set = on_set
-        self.sets = False
-        """Whether the node knows sets."""
-        self._delays = False
         self._conversation = Conversation(channel, VOCABULARY, limits, self._take)
         self._sequence = 0
 
@@ -75,35 +56,26 @@ class EventConnection:
         """Open the session. Raises NodeTooOld."""
         welcome: Welcome = await self._conversation.hello(hello)
         check_version(welcome.version)
-        self.sets, self._delays = welcome.sets, welcome.delays
         return welcome
 
     async def announce(self, capacity: int, set_bytes: int) -> None:
         """Announce the capacity. Deliveries arrive after the first answer. Only one call at a time is allowed."""
         self._sequence += 1
-        if not self.sets:  # such a node counts no bytes
-            capacity = min(capacity, max(1, set_bytes // self._limits.result_bytes))
-        body = Capacity(sequence=self._sequence, capacity=capacity, set_bytes=set_bytes if self.sets else 0)
+        body = Capacity(sequence=self._sequence, capacity=capacity, set_bytes=set_bytes)
         await self._conversation.request("consumer.capacity", body)
 
     async def acknowledge(self, proofs: Sequence[Proof]) -> Sequence[Verdict]:
-        """Acknowledge 1 to 64 deliveries, or more with `sets`. Those without a verdict are ACKED. Safe to repeat."""
-        ack = (SetAck if self.sets else Ack)(deliveries=tuple(proofs))
-        answer: Refusals | Verdicts = await self._conversation.request("event.ack", ack)
-        return answer.refused if isinstance(answer, Refusals) else answer.verdicts
+        """Acknowledge 1 to `SET_MAX` deliveries. Those without a verdict are ACKED. Safe to repeat."""
+        answer: Refusals = await self._conversation.request("event.ack", SetAck(tuple(proofs)))
+        return answer.refused
 
     async def release(self, releases: Sequence[Released]) -> Sequence[Verdict]:
         """Give back 1 to 64 deliveries. Returns one verdict for each, in order. Safe to repeat."""
-        if not self._delays:  # such a node would refuse the release
-            releases = [_without_delay(release) for release in releases]
         verdicts: Verdicts = await self._conversation.request("event.release", Release(deliveries=tuple(releases)))
         return verdicts.verdicts
 
     async def renew(self, proofs: Sequence[Proof]) -> Sequence[tuple[Verdict, float, float]]:
-        """Extend 1 to 64 leases. Returns for each its verdict, its new deadline, and when to renew it again.
-
-        Only allowed if the welcome has `renewable_s`.
-        """
+        """Extend 1 to 64 leases. Returns for each its verdict, its new deadline, and when to renew it again."""
         called_at = lease_clock.now()
         verdicts: Verdicts = await self._conversation.request("event.renew", Renew(deliveries=tuple(proofs)))
         return [

@@ -293,10 +293,11 @@ class EventConsumer:
         # First send the reports from earlier connections, so that Orbit does not deliver finished events again.
         while batch := self._lease_table.batch(BATCH_MAX, give_back=True):
             await self._report(connection, batch)
-        parts = [self._keep_capacity(connection), self._keep_reporting(connection)]
-        if welcome.renewable_s is not None:
-            parts.append(keep_renewing(connection, self._lease_table, self._limits.delivery_lease_s))
-        await together(*parts)
+        await together(
+            self._keep_capacity(connection),
+            self._keep_reporting(connection),
+            keep_renewing(connection, self._lease_table, self._limits.delivery_lease_s),
+        )
 
     def _hello(self) -> Hello:
         """Return the hello. From the second session on, it lists the deliveries that this consumer has."""
@@ -329,7 +330,6 @@ class EventConsumer:
             return self._lease_table.has_batch(give_back=self._may_give_back(), least=least)
 
         batch_at = 0.0
-        acks = SET_MAX if connection.sets else BATCH_MAX
         slots = asyncio.Semaphore(REPORTS_IN_FLIGHT)
         async with asyncio.TaskGroup() as group:
             while True:
@@ -338,7 +338,7 @@ class EventConsumer:
                     await self._changes.until(self._is_report_urgent, batch_at)
                 batch_at = 0.0 if self._is_report_urgent() else lease_clock.now() + BATCH_S
                 await slots.acquire()
-                if batch := self._lease_table.batch(BATCH_MAX, give_back=self._may_give_back(), acks=acks):
+                if batch := self._lease_table.batch(BATCH_MAX, give_back=self._may_give_back(), acks=SET_MAX):
                     group.create_task(self._report(connection, batch)).add_done_callback(lambda _: slots.release())
                 else:
                     slots.release()

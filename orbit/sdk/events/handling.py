@@ -23,7 +23,6 @@ from orbit.protocol.trace import TraceContext
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import InvalidConfiguration, Unavailable
 from orbit.sdk.events.book import HeldDelivery, LeaseTable
-from orbit.sdk.events.connection import NeededDelay
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.forks import leave_child
 from orbit.sdk.usercode.functions import is_awaitable, returns_nothing, yields
@@ -38,7 +37,7 @@ _log = logging.getLogger(__name__)
 class Delivery:
     """The argument of a handler. `attempt` counts from 1 to `attempt_budget`. `epoch` counts the leases of the
     delivery, also those that used no attempt. `given_back` says that the previous lease was released unstarted and
-    without a delay, and that no failure is on record. Nodes before 0.13.0 never say so.
+    without a delay, and that no failure is on record.
 
     `deadline` is the end of the lease on `time.monotonic()`, counted from the receipt, less a safety margin. After it,
     Orbit may deliver the event to another consumer, unless the lease was renewed (see `EventConsumer`). Until it
@@ -280,9 +279,7 @@ def _retry_of(error: BaseException) -> tuple[bool, Delay | None] | None:
         started, longest = any(bool(member.started) for member in group), max(group, key=lambda member: member.delay_s)
         # The attributes may have been changed, and Orbit ends the connection after an invalid value.
         checked = RetryLater(longest.delay_s, cause=longest.cause)
-        delay = (NeededDelay if is_a(longest, NeverAtOnce) else Delay)(
-            math.ceil(checked.delay_s * 1000), checked.cause, bool(longest.discarded)
-        )
+        delay = Delay(math.ceil(checked.delay_s * 1000), checked.cause, bool(longest.discarded))
     except BaseException:  # noqa: BLE001 - a subclass can lack the attributes, or have properties that raise
         return None
     return started, delay if started or delay != Delay(0) else None

@@ -2,8 +2,6 @@
 
 A single call has a request of its own, without any delay. While it is under way, further calls wait for each other and
 go together in the next request. Each gets its own answer or exception, as if it had been sent alone.
-
-An Orbit that does not know requests for many tasks gets one request for each task.
 """
 
 from __future__ import annotations
@@ -11,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final, TypeAlias, TypeVar
 
 from msgspec import UNSET, Raw, Struct, UnsetType, structs
@@ -29,7 +27,7 @@ from orbit.protocol.http.batch import (
     SubmitVerdicts,
     TaskSubmitted,
 )
-from orbit.protocol.http.causes import TaskCause, TaskCauses, readable
+from orbit.protocol.http.causes import TaskCauses
 from orbit.protocol.http.tasks import (
     CancelTask,
     ErrorBody,
@@ -38,7 +36,6 @@ from orbit.protocol.http.tasks import (
     Task,
     TaskAccepted,
     TaskPage,
-    TaskSummary,
     to_json,
 )
 from orbit.protocol.json.typed import typed_time
@@ -48,13 +45,11 @@ from orbit.runtime.batched_calls import BatchedCalls, own_copy
 from orbit.sdk.errors import HTTPError, InvalidRequest, InvalidResponse, OrbitError, TransportError
 from orbit.sdk.http.transport import CONNECTIONS, HTTP, check_operation_key
 
-_UNKNOWN_PATH: Final = frozenset({ErrorCode.NOT_FOUND, ErrorCode.METHOD_NOT_ALLOWED})
 _UNREADABLE: Final = frozenset({ErrorCode.INVALID_ARGUMENT, ErrorCode.PAYLOAD_TOO_LARGE})
 
 _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-C = TypeVar("C", TaskSummary, TaskCause)
 SubmitResult: TypeAlias = TaskSubmitted | OrbitError
 """The result of one task of `OrbitClient.submit_many`."""
 Keyed: TypeAlias = tuple[str, SubmitTask] | tuple[str, SubmitTask, TraceContext | None]
@@ -80,7 +75,6 @@ class TaskCalls:
         # A request for several tasks is not larger than one for a single task may be. So if a proxy has a limit, it
         # does not refuse calls that it would accept one by one.
         self._size_bytes = limits.request_body_bytes
-        self._one_by_one = False
         self._warned = False
         self._submits = BatchedCalls(self._submit_batch, calls=SUBMIT_MAX, size_bytes=self._size_bytes)
         self._reads = BatchedCalls(self._read_batch, calls=READ_MAX)
@@ -94,12 +88,12 @@ class TaskCalls:
     async def submit(self, operation_key: str, task: SubmitTask) -> TaskAccepted:
         """Submit one task."""
         entry = self._entry(operation_key, task)
-        accepted = None if self._one_by_one else await self._submits.call(entry, entry.size)
+        accepted = await self._submits.call(entry, entry.size)
         return await self._submit_alone(entry) if accepted is None else accepted
 
     async def get(self, task_id: str) -> Task:
         """Read one task. The id must be valid."""
-        task = None if self._one_by_one else await self._reads.call(task_id)
+        task = await self._reads.call(task_id)
         return await self._get_alone(task_id) if task is None else task
 
     async def cancel(self, task_id: str, *, only_unstarted: bool = False) -> Task:
@@ -110,13 +104,11 @@ class TaskCalls:
 
     async def page(self, query: Mapping[str, str]) -> TaskPage:
         """Read one page of a list of tasks."""
-        page = await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
-        return structs.replace(page, tasks=[_with_readable_cause(task) for task in page.tasks])
+        return await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
 
     async def causes(self) -> TaskCauses:
         """Read the numbers of tasks by cause."""
-        counted = await self._http.call("GET", "/v1/task-causes", TaskCauses)
-        return structs.replace(counted, causes=[_with_readable_cause(group) for group in counted.causes])
+        return await self._http.call("GET", "/v1/task-causes", TaskCauses)
 
     async def submit_many(self, tasks: Iterable[Keyed]) -> list[SubmitResult]:
         """Submit tasks with few requests, one after the other."""
@@ -178,9 +170,9 @@ class TaskCalls:
             yield part
 
     async def _submit_some(self, entries: Sequence[_Entry]) -> Sequence[SubmitResult]:
-        """Submit these tasks, or the first few of them if Orbit takes only single ones."""
+        """Submit these tasks, or the first few of them if they must be sent one by one."""
         try:
-            answers = None if self._one_by_one else await self._submit_together(entries)
+            answers = await self._submit_together(entries)
         except OrbitError as error:
             return [own_copy(error) for _ in entries]
         return await asyncio.gather(*map(self._result, entries[:CONNECTIONS])) if answers is None else answers
@@ -212,27 +204,7 @@ class TaskCalls:
             return None
         if len(answer.verdicts) != len(entries):
             raise InvalidResponse("the answer does not have one verdict for each task")
-        answers = list(map(_submitted, answer.verdicts, entries))
-        return await self._without_traces(entries, answers)
-
-    async def _without_traces(
-        self, entries: Sequence[_Entry], answers: Sequence[SubmitResult]
-    ) -> Sequence[SubmitResult]:
-        """Submit invalid tasks again without their trace contexts, because an older Orbit refuses those."""
-        refused = [
-            number
-            for number, (entry, answer) in enumerate(zip(entries, answers, strict=True))
-            if entry.trace is not None and isinstance(answer, HTTPError) and answer.code == ErrorCode.INVALID_ARGUMENT
-        ]
-        if not refused:
-            return answers
-        again: Sequence[SubmitResult] | None
-        try:
-            again = await self._submit_together([replace(entries[number], trace=None) for number in refused])
-        except OrbitError as error:  # the others have their answers
-            again = [own_copy(error) for _ in refused]
-        found = dict(zip(refused, again or (), strict=False))
-        return [found.get(number, answer) for number, answer in enumerate(answers)]
+        return list(map(_submitted, answer.verdicts, entries))
 
     async def _read_batch(self, task_ids: Sequence[str]) -> Sequence[Task | HTTPError | None]:
         if len(task_ids) == 1:
@@ -247,15 +219,13 @@ class TaskCalls:
     async def _batch(self, path: str, response: type[T], body: Struct | Raw) -> T | None:
         """Send a request for many tasks. Return None if they must be sent one by one: nothing was done then.
 
-        An older Orbit does not know the path, so it is not asked again. And Orbit refuses the whole request if
-        it is not strict JSON, which can be the fault of one payload.
+        Orbit refuses the whole request if it is not strict JSON, which can be the fault of one payload.
         """
         try:
             return await self._http.call("POST", path, response, body=body, batch=True)
         except HTTPError as error:
-            if error.code not in _UNKNOWN_PATH | _UNREADABLE:
+            if error.code not in _UNREADABLE:
                 raise
-            self._one_by_one |= error.code in _UNKNOWN_PATH
         return None
 
     async def _submit_alone(self, entry: _Entry) -> TaskAccepted:
@@ -270,11 +240,6 @@ class TaskCalls:
 
     async def _get_alone(self, task_id: str) -> Task:
         return await self._http.call("GET", f"/v1/tasks/{task_id}", Task)
-
-
-def _with_readable_cause(record: C) -> C:
-    """An older node passes on the escapes in which an older worker has written names that are not ASCII."""
-    return structs.replace(record, cause=readable(record.cause)) if record.cause else record
 
 
 def _keyed(entry: _Entry) -> SubmitEntry:

@@ -12,10 +12,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from orbit.protocol.backoff import reconnect_delay
-from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.tasks import OVER, Task
 from orbit.protocol.limits import Limits
-from orbit.sdk.errors import HTTPError, OrbitError
+from orbit.sdk.errors import OrbitError
 from orbit.sdk.http.tasks import TaskCalls
 from orbit.sdk.http.transport import CONNECTIONS, HTTP
 
@@ -93,11 +92,5 @@ class TaskWaits:
         try:
             query = {"wait_s": str(self._wait_s)}
             return await self._http.call("GET", f"/v1/tasks/{task_id}", Task, query=query, wait_s=self._wait_s)
-        except HTTPError as error:
-            if error.code != ErrorCode.INVALID_ARGUMENT:
-                raise
         finally:
             self._free += 1
-        # An older Orbit does not know the parameter.
-        self._free = 0
-        return await self._tasks.get(task_id)

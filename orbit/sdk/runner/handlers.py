@@ -163,7 +163,7 @@ class TaskContext:
       reached, the lease can be lost earlier; `cancelled` tells the task function.
     - `attempt_number`: counts from 1.
     - `task_id`: the same for all attempts. Use it to recognise work that was already done.
-    - `key`, `labels`: the producer's operation key and labels, also after a manual retry. An older Orbit sends none.
+    - `key`, `labels`: the producer's operation key and labels, also after a manual retry.
     - `effect_uncertain`: an earlier attempt may have had an effect that nobody has checked.
     - `concurrency_token`: grows each time the `concurrency_key` is given to an attempt. Pass it to the other system, so
       that it can refuse an older attempt.

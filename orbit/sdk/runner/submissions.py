@@ -83,8 +83,6 @@ class Submissions:
         message_id = new_id()
 
         async def send(connection: WorkerConnection) -> None:
-            if not connection.welcome.submit:
-                return
             called_at, is_repeated = lease_clock.now(), answer.done()
             task_id = None
             try:

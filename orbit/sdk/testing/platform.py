@@ -40,6 +40,7 @@ from orbit.protocol.worker.attempt import (
     Receipt,
 )
 from orbit.protocol.worker.frames import VOCABULARY, Capability, Capacity, Hello, Welcome
+from orbit.protocol.worker.submission import Recalled
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import TransportError
 from orbit.sdk.session.channel import Channel
@@ -225,6 +226,10 @@ class FakeConnection(PeerConnection):
             return self.session.refuse(message_id, ErrorCode.SESSION_FENCED, "a newer session has begun")
         if kind == "worker.capacity":
             return self._announced(message_id, body)
+        if kind == "task.submit":  # the worker then leaves the task to its outbox
+            return self.session.refuse(message_id, ErrorCode.PERMISSION_DENIED, "a FakePlatform takes no submissions")
+        if kind == "task.recall":
+            return self.session.reply(message_id, Recalled(message_id=body.message_id))
         self.platform.look()
         return self._asked(kind, message_id, body.attempt if kind == "task.finish" else body, body)
 

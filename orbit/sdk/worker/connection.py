@@ -7,13 +7,12 @@ at most once, that an unknown outcome is reported as unknown, and that memory st
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from types import TracebackType
 from typing import Any, Final, Self, TypeAlias
 
-from orbit.protocol.errors import ErrorCode, InvalidValue
+from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.result import result_text
@@ -22,7 +21,6 @@ from orbit.protocol.session.vocabulary import Body
 from orbit.protocol.worker.assignment import Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, Finish
 from orbit.protocol.worker.frames import (
-    CAPABILITIES_MAX_OF_OLDER_NODES,
     PATH,
     SUBPROTOCOL,
     VOCABULARY,
@@ -34,7 +32,7 @@ from orbit.protocol.worker.frames import (
 )
 from orbit.protocol.worker.submission import Recall, Recalled, Submit, Submitted
 from orbit.runtime import lease_clock
-from orbit.sdk.errors import InvalidRequest, OrbitError, WorkerClosed, WorkerError, WorkerProtocolError, WorkerTimeout
+from orbit.sdk.errors import InvalidRequest, OrbitError, WorkerClosed, WorkerTimeout
 from orbit.sdk.session.channel import Channel
 from orbit.sdk.session.conversation import Conversation
 from orbit.sdk.version import check_version
@@ -46,8 +44,6 @@ WorkerRegistration: TypeAlias = Hello
 """The identity of a worker process. Create it once with `new_worker_registration`, and use it for every connection."""
 
 _ASSIGN: Final = "task.assign"
-
-_log = logging.getLogger(__name__)
 
 
 def new_worker_registration(
@@ -113,7 +109,6 @@ class WorkerConnection:
             "cancellations", limits.cancellation_buffer, lambda: self.error
         )
         self._welcome: Welcome | None = None
-        self._warned_of_floor = False
         self._reader = asyncio.create_task(self._read(), name="orbit-worker-reader")
 
     @classmethod
@@ -138,7 +133,7 @@ class WorkerConnection:
             if not isinstance(error, OrbitError | TimeoutError):
                 raise
             failure = worker_error(error) if isinstance(error, OrbitError) else WorkerTimeout("no welcome in time")
-        raise _explained(failure, registration)
+        raise failure
 
     def __repr__(self) -> str:
         return f"WorkerConnection(instance_id={self._registration.instance_id!r}, error={self.error!r})"
@@ -199,12 +194,11 @@ class WorkerConnection:
         keeps those that it has. `drain` cannot be undone, not even on a new connection (STATE_CONFLICT).
 
         With sequence 1, `groups` can have a number for each of the registration's capabilities. These groups then take
-        turns. They are left out for an older node, which has one order for all tasks. So is `description`, which is
-        only for the SDK itself.
+        turns. `description` is only for the SDK itself.
         """
-        groups = tuple(groups) if self.welcome.groups else ()
-        description = description if self.welcome.description else None
-        body = Capacity(sequence=sequence, capacity=capacity, drain=drain, groups=groups, description=description)
+        body = Capacity(
+            sequence=sequence, capacity=capacity, drain=drain, groups=tuple(groups), description=description
+        )
         welcome: Welcome = await self._ask("worker.capacity", body, message_id)
         return welcome
 
@@ -247,21 +241,7 @@ class WorkerConnection:
 
         `report.result` is JSON text, not null, with at most 256 KiB as canonical text and 28 levels. Numbers keep their
         text. Otherwise, this raises InvalidRequest, and nothing is sent.
-
-        `report.retry_after_ms` is left out if the node is too old to know it, with one warning for each connection. It
-        is still the same report, so it can be repeated at any node. So are `start_next` and `may_wait`, silently.
         """
-        if report.start_next and not self.welcome.start_next:
-            report = replace(report, start_next=False)
-        if report.may_wait and not self.welcome.may_wait:
-            report = replace(report, may_wait=False)
-        if report.retry_after_ms is not None and not self.welcome.retry_after:
-            report = replace(report, retry_after_ms=None)
-            if not self._warned_of_floor:
-                self._warned_of_floor = True
-                _log.warning(
-                    "worker: this Orbit node ignores retry_after, so retries can come sooner; upgrade the nodes"
-                )
         return await self._command("task.finish", _checked(report), message_id)
 
     async def resume(self, message_id: str, attempt: Attempt) -> WorkerLease:
@@ -312,7 +292,7 @@ class WorkerConnection:
 async def submit_through(
     connection: WorkerConnection, message_id: str, submit: Submit
 ) -> tuple[str, StartedTask | None]:
-    """Return a new task's id, and the task if it was started. Needs `welcome.submit`. Raises as `finish` does."""
+    """Return a new task's id, and the task if it was started. Raises as `finish` does."""
     called_at, margin_s = lease_clock.now(), connection._limits.local_margin_s  # noqa: SLF001 - hidden from users only
     answer: Submitted = await connection._ask("task.submit", submit, message_id)  # noqa: SLF001
     return answer.task_id, confirmed_start(answer.next, called_at, margin_s)
@@ -333,16 +313,6 @@ def _check(registration: WorkerRegistration) -> None:
     else:
         return
     raise failure
-
-
-def _explained(failure: OrbitError, registration: WorkerRegistration) -> OrbitError:
-    """Say why a hello is invalid for a node although it has passed `_check`, which has the rules of today's nodes."""
-    count, most = len(registration.capabilities), CAPABILITIES_MAX_OF_OLDER_NODES
-    if isinstance(failure, WorkerError) and failure.code == ErrorCode.INVALID_ARGUMENT and count > most:
-        return WorkerProtocolError(
-            f"this worker has {count} kinds of task, but the Orbit node accepts only {most}; upgrade the nodes"
-        )
-    return failure
 
 
 def _checked(report: Finish) -> Finish:

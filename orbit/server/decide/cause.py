@@ -23,7 +23,7 @@ def cause_of(error_code: str, outcome: str | None, exception: str | None, line: 
     if exception is not None and _is_class(exception):
         if line is not None and _LINE.fullmatch(line):
             return readable(f"{exception} at {line}")
-        if outcome == "UNKNOWN":  # an older worker sends no line
+        if outcome == "UNKNOWN":  # some stored reports have no line
             return readable(exception)
     if error_code == "INVALID_PAYLOAD" and at is not None and _PATH.fullmatch(at):
         return f"{error_code} at {at}"

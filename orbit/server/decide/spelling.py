@@ -1,4 +1,4 @@
-"""Turn cron expressions and zones, as people write them, into the forms that every release of a node can read.
+"""Turn cron expressions and zones, as people write them, into the forms that are stored.
 
 A form that `recurrence` accepts stays as it is, so that declaring a stored schedule again changes nothing.
 """

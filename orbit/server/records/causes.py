@@ -1,7 +1,7 @@
 """Why tasks have failed or need review, and whether a retry has replaced them.
 
-Neither is stored with the task: the cause is in its last attempt, and a retry in the audit. So both are also right for
-tasks that an older node has changed, and ending a task costs nothing more.
+Neither is stored with the task: the cause is in its last attempt, and a retry in the audit. So ending a task costs
+nothing more.
 """
 # ruff: noqa: S608 - only constants are formatted
 

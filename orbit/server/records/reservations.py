@@ -1,7 +1,7 @@
 """The SQL for reservations of concurrency keys, which `decide.reservation` explains.
 
 A reservation is a row of its own beside the key's permit, so writing it never locks the permit. Its `attempt_id` has
-the id of the waiting task. Nodes before 0.9.0 never read such a row.
+the id of the waiting task.
 """
 # ruff: noqa: S608 - only constants are formatted
 

@@ -5,7 +5,7 @@ Like the outbox's relay, the tests submit by HTTP if the runner has not got the 
 
 import asyncio
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 import pytest
@@ -16,7 +16,6 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.worker.frames import SUBPROTOCOL
 from orbit.sdk import OrbitClient, WorkerRunner
 from orbit.sdk.runner.service import worker_of
-from orbit.server.services.workers import instances
 from orbit.server.services.workers.new_tasks import kind_of
 from tests.support.platform.clients import saved, task
 from tests.support.platform.nodes import resting_node
@@ -209,12 +208,3 @@ async def test_what_the_connection_cannot_take_is_left_to_http(site):
     # In a frame, each backslash needs another one.
     await site.assert_one_run(await site.submit(payload=Raw(b'"' + b"\\\\" * 200_000 + b'"')))
     assert site.runner.counts.reconnects == 0
-
-
-async def test_an_older_node_gets_no_submission(platform_dsn, credentials, tmp_path, monkeypatch):
-    welcome = instances._welcome
-    monkeypatch.setattr(instances, "_welcome", lambda *a, **k: replace(welcome(*a, **k), submit=False, may_wait=False))
-    async with site_at(platform_dsn, credentials, tmp_path) as site:
-        key = new_id()
-        assert await site.offer(key) is None
-        await site.assert_one_run(await site.by_http(key))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from orbit.protocol.version import VERSION
 from orbit.protocol.worker.attempt import Outcome
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.platform.reviews import Floor
@@ -278,9 +279,11 @@ async def test_an_answer_that_is_lost_names_the_key_that_settles_it(
     swallowed = asyncio.Event()
 
     async def swallow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while (await reader.readline()).strip():
-            pass
-        swallowed.set()
+        if b"/v1/permissions" in await reader.readuntil(b"\r\n\r\n"):
+            answer = json.dumps({"permissions": [], "version": VERSION})
+            writer.write(f"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{answer}".encode())
+        else:
+            swallowed.set()
         writer.close()
 
     server = await asyncio.start_server(swallow, "127.0.0.1", 0)

@@ -67,7 +67,7 @@ async def test_a_pause_says_that_a_worker_without_a_description_ignores_it(orbit
         pass
     async with WorkerClient.open(node.base_url, credentials["token"], registration(credentials["queue_id"])):
         paused = await orbit("queue", "pause", "-Q", "mail")
-    assert (paused.code, "0.7.0" in paused.err) == (0, True)
+    assert (paused.code, "ignore this pause" in paused.err) == (0, True)
 
 
 async def test_the_audit_has_the_person_and_another_one_can_repeat_the_operation(orbit, client, node, credentials):

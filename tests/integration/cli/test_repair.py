@@ -80,17 +80,6 @@ def refusal(status, code):
     return status, {"code": code, "message": "refused", "request_id": "0" * 32}
 
 
-async def older_node(line, ask):
-    if "/v1/task-causes" in line:
-        return refusal(404, "NOT_FOUND")
-    if "since=" in line:
-        return refusal(400, "INVALID_ARGUMENT")
-    status, content = await ask()
-    for task in content.get("tasks", ()):
-        del task["cause"], task["retried"]
-    return status, content
-
-
 async def test_a_list_is_narrowed_by_handler_cause_time_and_retry(orbit, floor, api):
     ids = await failed(floor, KEY_ERROR, TIMEOUT, OTHER_LINE)
     await retry(api, ids[0])
@@ -215,7 +204,8 @@ async def test_a_lost_answer_gives_one_retry(through, floor, node, api):
 
     async def losing(line, ask):
         answer = await ask()
-        statuses.append(answer[0])
+        if "/v1/permissions" not in line:
+            statuses.append(answer[0])
         return None if answer[0] == 201 else answer
 
     async with through(losing) as orbit:
@@ -282,18 +272,16 @@ async def test_a_weak_credential_is_told_what_it_lacks(tmp_path, node, platform_
     assert "lacks tasks:manage (--task-access)" in done.err
 
 
-@pytest.mark.long
-async def test_an_older_node_lists_tasks_but_nothing_is_guessed(through, floor, node, api):
-    ids = await failed(floor, KEY_ERROR, KEY_ERROR)
-    since = (await floor.task(ids[1]))["updated_at"]
-    async with through(older_node) as orbit:
-        assert [one["task_id"] for one in (await orbit("task", "list", "--since", since)).lines()] == ids[1:]
-        assert len(await orbit.in_terminal(80, "task", "list")) == 3
-        (shown,) = (await orbit("task", "show", ids[0])).lines()
-        assert "cause" not in shown
-        for command in (RETRY_ALL, RESOLVE_ALL, ("task", "list", "--cause", "TEST"), ("task", "list", "--causes")):
-            done = await orbit(*command)
-            assert (done.code, "too old" in done.err) == (1, True), done
+async def test_an_older_node_is_refused_before_anything_is_done(through, floor, node, api):
+    async def without_version(_line, ask):
+        status, content = await ask()
+        content.pop("version", None)
+        return status, content
+
+    await failed(floor, KEY_ERROR)
+    async with through(without_version) as orbit:
+        done = await orbit(*RETRY_ALL)
+    assert (done.code, "0.13.0 or older" in done.err) == (1, True), done
     assert not await retries(node, api)
 
 

@@ -129,19 +129,3 @@ async def test_reports_with_and_without_escapes_have_one_readable_cause(orbit, f
     (group,) = (await orbit("task", "list", "--causes", "--json")).objects()
     assert (group["cause"], group["open"]) == (CHINESE, 2)
     assert CHINESE in (await orbit("task", "show", ids[0])).out
-
-
-async def test_the_escapes_of_an_older_node_are_read_too(through, floor):
-    (task_id,) = await failed(floor, ESCAPED)
-
-    async def escaping(_, ask):
-        status, content = await ask()
-        for one in (*content.get("tasks", ()), *content.get("causes", ())):
-            one["cause"] = ESCAPED
-            one.pop("error_codes", None)
-        return status, content
-
-    async with through(escaping) as orbit:
-        assert await listed(orbit, "--cause", "支付失败") == [task_id]
-        done = await orbit("task", "list", "--causes", "--cause", "支付失败")
-    assert CHINESE in done.out

@@ -20,7 +20,7 @@ async def client(node, credentials, tmp_path):
         yield one
 
 
-async def test_a_schedule_is_stored_in_the_spelling_that_older_nodes_read(orbit):
+async def test_a_schedule_is_stored_in_one_spelling(orbit):
     command = ("schedule", "create", "n", "h", "--cron", "0 9 ? * FRI-SUN", "--zone", "europe/berlin", "--json")
     first, again = await orbit(*command), await orbit(*command)
     assert [(one["cron"], one["zone"]) for one in first.objects()] == [("0 9 * * FRI-SAT,SUN", "Europe/Berlin")]

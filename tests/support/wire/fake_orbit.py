@@ -20,7 +20,7 @@ from websockets.http11 import Request, Response
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.delays import Delay
-from orbit.protocol.events.verdicts import Disposition, Verdict, Verdicts
+from orbit.protocol.events.verdicts import Disposition, Refusals, Verdict, Verdicts
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
 from tests.support.wire.fake_peer import (
@@ -70,10 +70,6 @@ class FakeOrbit(FakePeer):
         self.subscription_id = new_id()
         self.bound_to = self.queue_id
         self.welcome_queue: str | None = None
-        self.renewable_s: int | None = 3_600
-        """None for a platform from before `event.renew`."""
-        self.delays = True
-        """False for a platform from before releases with a delay."""
         self.deliveries: dict[str, Delivery] = {}
         self.lookups = 0
         self.refuse_lookups: deque[Refusal] = deque()
@@ -191,9 +187,10 @@ class _Connection(FakeConnection):
         if kind == "consumer.capacity":
             self.capacity = body.capacity
             return self.session.reply(message_id, self._welcome(body.sequence))
-        judge: Callable[[Any], Verdict] = self._acknowledge
-        if kind != "event.ack":
-            judge = self._release if kind == "event.release" else self._renew
+        if kind == "event.ack":
+            verdicts = [self._acknowledge(proof) for proof in body.deliveries]
+            return self.session.reply(message_id, Refusals(tuple(verdict for verdict in verdicts if verdict.code)))
+        judge: Callable[[Any], Verdict] = self._release if kind == "event.release" else self._renew
         return self.session.reply(message_id, Verdicts(verdicts=tuple(judge(one) for one in body.deliveries)))
 
     def _welcome(self, sequence: int | None) -> event_frames.Welcome:
@@ -203,8 +200,6 @@ class _Connection(FakeConnection):
             server_time=datetime.now(UTC),
             sequence=sequence,
             capacity=self.capacity,
-            renewable_s=self.orbit.renewable_s,
-            delays=self.orbit.delays,
             version=self.orbit.version,
         )
 

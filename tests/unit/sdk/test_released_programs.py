@@ -1,6 +1,4 @@
-"""What programs of earlier releases rely on, and what a later platform may send."""
-
-from dataclasses import replace
+"""What programs of the last release rely on, and what a later platform may send."""
 
 import msgspec
 import pytest
@@ -9,7 +7,6 @@ from orbit.mysql.dsn import DSN
 from orbit.protocol.http.tasks import DeliveryState, EventType, RecoverySafety, Resolution, TaskState
 from orbit.protocol.json.enums import decode_response
 from orbit.runtime.settings import Environment
-from orbit.sandbox.stack import Sandbox
 from orbit.sdk import HTTPError, InvalidResponse, RetryPolicy, TaskRetryPolicy
 from orbit.sdk.http.answer import refusal
 
@@ -37,14 +34,6 @@ def test_a_tasks_policy_equals_the_submitted_one():
     stored, asked = TaskRetryPolicy(max_attempts=3), RetryPolicy(max_attempts=3)
     assert (stored == asked, asked == stored, stored != asked, len({stored, asked})) == (True, True, False, 1)
     assert stored != RetryPolicy()
-
-
-def test_a_sandbox_takes_the_arguments_of_both_releases(tmp_path):
-    dsn, prune = DSN.parse("mysql://u:p@h/d"), DSN.parse("mysql://prune:p@h/d")
-    first = Sandbox(None, None, dsn, dsn, tmp_path)
-    assert first == Sandbox(None, None, dsn, dsn, credentials_file=tmp_path)
-    assert (first.credentials_file, first.prune_dsn) == (tmp_path, dsn)
-    assert Sandbox(None, None, dsn, dsn, prune, tmp_path) == replace(first, prune_dsn=prune) != first
 
 
 @pytest.mark.parametrize("kind", [DeliveryState, EventType, RecoverySafety, Resolution, TaskState])

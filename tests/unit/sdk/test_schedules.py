@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
-from orbit.sdk import Credentials, InvalidRequest, Occurrence, OrbitClient, OrbitError, Secret
+from orbit.sdk import Credentials, InvalidRequest, Occurrence, OrbitClient, Secret
 
 PLANNED = datetime(2026, 3, 29, 1, tzinfo=UTC)
 
@@ -29,16 +29,6 @@ def test_only_the_key_of_an_occurrence_is_read() -> None:
 def test_a_template_has_the_options_and_defaults_of_a_submission() -> None:
     submit, schedule = (inspect.signature(one).parameters for one in (OrbitClient.submit, OrbitClient.schedule))
     assert {name for name, one in submit.items() if schedule.get(name) != one} == {"key", "not_before"}
-
-
-@pytest.mark.parametrize(
-    ("message", "said"),
-    [("there is no such path", "upgrade"), ("this path does not exist", "upgrade"), ("no schedule", "NOT_FOUND")],
-)
-async def test_an_old_node_is_not_taken_for_a_missing_schedule(message: str, said: str) -> None:
-    async with refusing(message) as client:
-        with pytest.raises(OrbitError, match=said):
-            await client.get_schedule("n")
 
 
 @pytest.mark.parametrize(

@@ -117,7 +117,7 @@ async def again(platform: Platform, session: Session, attempt_ids: Collection[st
 
     found = await platform.read(work)
     rows = [dict(zip(sql.UNSTARTED_COLUMNS, row, strict=True)) for row in found]
-    # An older version used random secrets, which cannot be created again. The leases of such attempts just end.
+    # Some stored attempts have random secrets, which cannot be created again. The leases of such attempts just end.
     return [
         assignment_of(session, row)
         for row in rows

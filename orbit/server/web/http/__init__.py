@@ -7,6 +7,5 @@ tasks, batch        those on tasks, and on many at once
 schedules, replay   those on schedules, and on frozen events
 endpoint            defines an operation, and answers its requests
 paging              the query parameters of lists
-clients             what a node must know about released clients
 openapi             creates the OpenAPI document
 """

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Final
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
@@ -38,7 +37,6 @@ from orbit.server.decide.subscription import DEFAULTS
 from orbit.server.services import queues, removal
 from orbit.server.services.events import acknowledged, administration, closing, failures, subscriptions
 from orbit.server.services.workers.listing import list_workers
-from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
 from orbit.server.web.http.paging import PAGING, place
 from orbit.server.web.http.replay import REPLAY
@@ -50,7 +48,9 @@ _IF_CLOSED: Final = frozenset({ErrorCode.STATE_CONFLICT})
 
 async def _create_subscription(call: Call) -> Answer:
     assert isinstance(call.document, dict)
-    defaulted = [name for name in DEFAULTS if is_sdk(call.headers) or name not in call.document]
+    # The SDK sends its own defaults for what a program omits.
+    is_sdk = call.headers.get("user-agent", "").partition("/")[0] == "orbit-sdk"
+    defaulted = [name for name in DEFAULTS if is_sdk or name not in call.document]
     subscription, created = await closing.create_or_reopen(
         call.platform, call.caller, call.operation_key, call.request, defaulted
     )
@@ -62,10 +62,6 @@ async def _list_deliveries(call: Call) -> Answer:
     page = await administration.list_page(
         call.platform, call.caller, call.id, *place(call, None), state=state, ids=ids, event_ids=event_ids
     )
-    if is_first_sdk(call.headers):
-        page = replace(
-            page, deliveries=[delivery for delivery in page.deliveries if delivery.state is not DeliveryState.DISCARDED]
-        )
     return Answer(page)
 
 

@@ -46,26 +46,6 @@ async def test_a_handler_may_take_several_leases(
     assert await rows(node, statement, id=subscription) == [("ACKED", 1, 1)]
 
 
-async def test_renewals_are_only_sent_to_a_platform_that_knows_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    release = asyncio.Event()
-    script = Script(lambda _: release.wait())
-    async with FakeOrbit() as newer, FakeOrbit() as older:
-        older.renewable_s = None
-        async with (
-            consuming(newer.client(), newer.subscription_id, script, limits=EAGER, alone=False),
-            consuming(older.client(), older.subscription_id, script, limits=EAGER, alone=False) as consumer,
-        ):
-            older.emit(), newer.emit()
-            await script.until(lambda: len(script.calls) == 2)
-            for number in (1, 2):
-                await let_pass(monkeypatch, 11)
-                await newer.until(lambda number=number: len(newer.saw("event.renew")) >= number)
-            release.set()
-            # A renewal would have come before this on the same connection.
-            await counted(consumer, lambda counts: counts.acknowledged == 1)
-            assert older.saw("event.renew") == []
-
-
 async def test_the_leases_of_more_handlers_than_fit_into_a_request_are_all_renewed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -6,7 +6,6 @@ import pytest
 
 from orbit.protocol.events.delays import Delay
 from orbit.sdk import DeliveryState, OrbitClient, RetryLater
-from orbit.sdk.events.handling import NeverAtOnce
 from orbit.server.services.events import failures
 from tests.support.platform.clients import cancelled, saved, states, subscribe
 from tests.support.processes.waiting import eventually
@@ -85,26 +84,21 @@ async def test_failures_that_are_made_due_get_one_attempt_back_and_can_keep_thei
 
 
 @pytest.mark.parametrize(
-    ("error", "delays", "sent"),
+    ("error", "sent"),
     [
-        (RetryLater(1.5, cause="x"), True, {"started": True, "delay_ms": 1500, "cause": "x"}),
-        (RetryLater(1, started=False, cause=""), True, {"started": False, "delay_ms": 1000}),
-        (RetryLater(1, discarded=True), True, {"started": True, "delay_ms": 1000, "discarded": True}),
-        (RetryLater(0, started=False), True, {"started": False}),
-        (RetryLater(-1), True, {"started": True, "delay_ms": 0}),
-        (RetryLater(10**400, cause="\ud800" + "x" * 300), True,
+        (RetryLater(1.5, cause="x"), {"started": True, "delay_ms": 1500, "cause": "x"}),
+        (RetryLater(1, started=False, cause=""), {"started": False, "delay_ms": 1000}),
+        (RetryLater(1, discarded=True), {"started": True, "delay_ms": 1000, "discarded": True}),
+        (RetryLater(0, started=False), {"started": False}),
+        (RetryLater(-1), {"started": True, "delay_ms": 0}),
+        (RetryLater(10**400, cause="\ud800" + "x" * 300),
          {"started": True, "delay_ms": 86_400_000, "cause": "\\ud800" + "x" * 193 + "…"}),
-        (ExceptionGroup("", [RetryLater(1), RetryLater(2, started=False)]), True, {"started": True, "delay_ms": 2000}),
-        (ExceptionGroup("", [RetryLater(1, started=False), KeyError()]), True, {"started": True}),
-        (RetryLater(1, cause="x"), False, {"started": True}),
-        (RetryLater(1, started=False, cause="x"), False, {"started": False}),
-        (NeverAtOnce(1, started=False), True, {"started": False, "delay_ms": 1000}),
-        (NeverAtOnce(1, started=False), False, {"started": True}),
+        (ExceptionGroup("", [RetryLater(1), RetryLater(2, started=False)]), {"started": True, "delay_ms": 2000}),
+        (ExceptionGroup("", [RetryLater(1, started=False), KeyError()]), {"started": True}),
     ],
 )  # fmt: skip
-async def test_what_the_release_says(error, delays, sent):
+async def test_what_the_release_says(error, sent):
     async with FakeOrbit() as orbit:
-        orbit.delays = delays
         async with consuming(orbit.client(), orbit.subscription_id, failing_once(error)) as consumer:
             orbit.emit()
             await orbit.until(lambda: orbit.saw("event.release"))

@@ -14,9 +14,22 @@ from typing import Any
 import pytest
 
 from orbit.protocol.http.tasks import TaskState
+from orbit.protocol.json.values import new_id
 from orbit.protocol.worker.attempt import Outcome
-from orbit.sdk import InvalidConfiguration, StopReason, TaskContext, WorkerCancelled, WorkerFailure, WorkerRunner
+from orbit.protocol.worker.submission import Submit
+from orbit.sdk import (
+    Capability,
+    InvalidConfiguration,
+    StopReason,
+    TaskContext,
+    WorkerCancelled,
+    WorkerError,
+    WorkerFailure,
+    WorkerRunner,
+    new_worker_registration,
+)
 from orbit.sdk.testing import FakeClock, FakePlatform, Running, run_handler
+from orbit.sdk.worker.connection import recall_through, submit_through
 from tests.support.checkout import ROOT
 from tests.support.sdk.runners import WAIT_S, ended, leftovers, quick, running
 
@@ -242,3 +255,16 @@ def test_the_fixture_gives_a_real_orbit(tmp_path: Path) -> None:
         check=False,
     )
     assert (done.returncode, "1 passed" in done.stdout) == (0, True), done.stdout + done.stderr
+
+
+async def test_the_fake_refuses_a_workers_own_submission_and_keeps_its_session() -> None:
+    capability = Capability(handler="text.normalize", handler_version="v1", payload_version="v1")
+    async with (
+        FakePlatform() as platform,
+        platform.client() as client,
+        await client.dial_worker(new_worker_registration(platform.queue_id, 1, [capability])) as connection,
+    ):
+        await connection.capacity(new_id(), sequence=1, capacity=1, drain=False)
+        with pytest.raises(WorkerError, match="PERMISSION_DENIED"):
+            await submit_through(connection, submit_id := new_id(), Submit(operation_key="own", task="{}"))
+        assert await recall_through(connection, new_id(), submit_id) is None

@@ -8,7 +8,7 @@ from tests.support.receiver.handlers import shop_handler
 
 if TYPE_CHECKING:
     from orbit.sdk import Event
-    from receiver.handler import Transaction
+    from receiver import Transaction
 
 TABLES = (shop_handler.TABLE, "CREATE TABLE broken (pattern VARCHAR(128) PRIMARY KEY, other BOOL NOT NULL DEFAULT 0)")
 

@@ -15,7 +15,6 @@ from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
 from orbit.sdk import Credentials, HTTPError, InvalidRequest, OrbitClient, TaskSubmitted, TransportError
-from tests.support.platform.spans import Spans
 from tests.unit.sdk.test_client import TASK
 
 pytestmark = pytest.mark.lowest
@@ -146,47 +145,6 @@ async def test_a_lost_answer_leaves_the_outcome_of_each_unknown() -> None:
 
     assert [(type(one), one.outcome_unknown) for one in results] == [(TransportError, True)] * 2
     assert results[0] is not results[1]
-
-
-@pytest.mark.parametrize(("code", "status"), [("NOT_FOUND", 404), ("METHOD_NOT_ALLOWED", 405)])
-async def test_an_older_platform_gets_single_requests_from_then_on(code: str, status: int) -> None:
-    platform = Platform()
-    platform.answer_batch = lambda _: error(code, status)
-
-    results = await platform.submit(task(), task())
-    more = await platform.submit(task(), task())
-    found = await asyncio.gather(*(platform.client.get_task(new_id()) for _ in range(3)))
-    many = await platform.client.submit_many((new_id(), task()) for _ in range(40))
-
-    assert [one.created for one in (*results, *more, *many)] == [True] * 44
-    assert len(found) == 3
-    assert [path for path, _ in platform.requests].count(SUBMIT) == 1
-    assert READ not in [path for path, _ in platform.requests]
-
-
-async def test_an_older_platform_that_refuses_trace_contexts_gets_the_tasks_without_them(spans: Spans) -> None:
-    platform = Platform()
-
-    def answer(entries: list[Any]) -> httpx.Response:
-        refused = {"error": {"code": "INVALID_ARGUMENT", "message": "m", "request_id": "r"}}
-        verdicts = platform.accept(entries).json()["verdicts"]
-        return httpx.Response(
-            200,
-            json={
-                "verdicts": [
-                    refused if "traceparent" in entry else one for entry, one in zip(entries, verdicts, strict=True)
-                ]
-            },
-        )
-
-    platform.answer_batch = answer
-    results = await platform.submit(task(), task())
-    many = await platform.client.submit_many([(new_id(), task())])
-
-    assert [one.created for one in (*results, *many)] == [True] * 3
-    sent = [["traceparent" in one for one in content["tasks"]] for path, content in platform.requests if path == SUBMIT]
-    assert sent == [[True, True], [False, False], [True], [False]]
-    assert len(spans.ended()) == 4
 
 
 async def test_a_payload_that_is_no_json_spoils_only_its_own_submission() -> None:

@@ -43,7 +43,6 @@ class Platform:
         self.failures: list[Callable[[], httpx.Response]] = []
         self.seen: list[httpx.Request] = []
         self.held = self.most_held = 0
-        self.knows_waiting = True
 
     async def __call__(self, request: httpx.Request) -> httpx.Response:
         """Answer one request."""
@@ -57,8 +56,6 @@ class Platform:
             ids = json.loads(request.content)["task_ids"]
             return httpx.Response(200, json={"verdicts": [{"task": self.task | {"task_id": one}} for one in ids]})
         if "wait_s" in request.url.params:
-            if not self.knows_waiting:
-                return refused(400, "INVALID_ARGUMENT")
             self.held += 1
             self.most_held = max(self.most_held, self.held)
             try:
@@ -207,18 +204,6 @@ async def test_many_waits_leave_connections_for_other_calls(platform: Platform, 
 
     await asyncio.gather(*waits)
     assert platform.most_held == HELD
-
-
-async def test_an_older_platform_is_asked_again_and_again(platform: Platform, client: OrbitClient) -> None:
-    platform.knows_waiting = False
-    waiting = asyncio.create_task(client.task(ID).result(timeout=WAIT_S))
-    async with asyncio.timeout(WAIT_S):
-        while len(platform.seen) < 4:
-            await asyncio.sleep(0.01)
-    platform.end("SUCCEEDED", result=7)
-
-    assert await waiting == 7
-    assert sum("wait_s" in one.url.params for one in platform.seen) == 1
 
 
 async def test_a_node_that_answers_at_once_is_not_asked_without_a_pause(

@@ -605,7 +605,6 @@ async def test_reports_of_one_attempt_at_once_end_it_once(shop: Workshop, hand: 
 async def test_a_retry_waits_for_the_workers_floor_and_the_report_is_the_same_without_it(
     shop: Workshop, hand: Hand
 ) -> None:
-    """A worker leaves the floor out for an older node."""
     task_id = await shop.submit(retry={"max_attempts": 2, "initial_delay_ms": 1, "max_delay_ms": 1})
     attempt, message_id = await hand.run(), new_id()
     failure = Finish(attempt=attempt, outcome=Outcome.FAILED, error_code="BUSY", retryable=True, retry_after_ms=90_000)

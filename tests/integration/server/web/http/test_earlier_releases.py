@@ -1,9 +1,8 @@
-"""Operations that an earlier release stored can be repeated, and its clients can read the answers."""
+"""Operations that an earlier release stored can be repeated."""
 
 import hashlib
 import json
 
-import httpx
 import msgspec
 
 from orbit.protocol.http import submission
@@ -54,16 +53,3 @@ async def test_a_timeout_below_the_minimum_is_only_accepted_in_a_repeat(api, pla
     again, new = await api.submit_many((key, task), (new_id(), task))
     assert "error" not in again
     assert new["error"]["code"] == "INVALID_ARGUMENT"
-
-
-async def test_the_first_sdk_is_not_shown_discarded_deliveries(node, api, credentials, platform_dsn):
-    made = (await api.subscribe(event_types=["task.submitted"])).json()["subscription_id"]
-    await api.submit()
-    await admin.sql(platform_dsn, "UPDATE deliveries SET state = 'DISCARDED' WHERE subscription_id = %s", made)
-    await api.submit()
-    accept = {"Accept": "application/json", "Accept-Encoding": "identity"}
-    token, agent = {"Authorization": f"Bearer {credentials['token']}"}, {"User-Agent": "orbit-sdk"}
-    for headers, states in ((token | agent, ["PENDING"]), (agent | token, ["DISCARDED", "PENDING"])):
-        async with httpx.AsyncClient(base_url=node.base_url, headers=accept | headers, trust_env=False) as client:
-            page = (await client.get(f"/v1/subscriptions/{made}/deliveries")).json()
-        assert [one["state"] for one in page["deliveries"]] == states

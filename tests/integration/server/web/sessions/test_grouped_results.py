@@ -2,13 +2,11 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import pytest
 
 from orbit.runtime import throttle
 from orbit.sdk import OrbitClient, WorkerFailure
-from orbit.server.services.workers import instances
 from receiver import App
 from receiver.app.gate import gate_of
 from tests.support.platform.clients import saved
@@ -110,12 +108,7 @@ async def test_nothing_waits_if_several_subscriptions_get_the_result(node, crede
             assert await run(may_wait=True) == await next_result(consumer) == await next_result(other)
 
 
-@pytest.mark.parametrize("is_node_older", [False, True])
-async def test_a_runner_lets_only_a_success_wait_and_only_at_a_node_that_knows_this(
-    node, api, credentials, consumer, tmp_path, monkeypatch, is_node_older
-):
-    welcome = instances._welcome
-    monkeypatch.setattr(instances, "_welcome", lambda *a, **k: replace(welcome(*a, **k), may_wait=not is_node_older))
+async def test_a_runner_lets_only_a_success_wait(node, api, credentials, consumer, tmp_path):
     app = App()
     gate_of(app).has_blocked = lambda: False
 
@@ -135,7 +128,6 @@ async def test_a_runner_lets_only_a_success_wait_and_only_at_a_node_that_knows_t
         for fails in (False, True, True):
             assert await run_one(fails=fails) == await next_result(consumer)
         last = await run_one(fails=False)
-        if not is_node_older:
-            assert await pending(node, api) == 1
-            await time_out(BATCH_S)
+        assert await pending(node, api) == 1
+        await time_out(BATCH_S)
         assert await next_result(consumer) == last
