@@ -10,6 +10,7 @@ from orbit.protocol.http.patterns import in_words
 from orbit.protocol.http.permissions import Permission, with_option
 from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError, InvalidConfiguration, InvalidRequest, OrbitClient
+from orbit.sdk.version import check_version
 from orbit.terminal.lines import printable
 from receiver.core.setup.subscribe import subscribe, with_subscription
 
@@ -36,7 +37,9 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
     and every result would be handled twice. Raises OrbitError, and InvalidConfiguration.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
-        granted = (await client.get_permissions()).permissions
+        answer = await client.get_permissions()
+        check_version(answer.version)  # before anything is changed there
+        granted = answer.permissions
         can_look_up = not settings.subscription_id and Permission.EVENTS_READ in granted
         needs_subscription = can_look_up and not (await client.list_subscriptions()).subscriptions
     needed: list[Permission] = list(_REQUIRED_PERMISSIONS)

@@ -25,21 +25,15 @@ log_level_option: Final = click.option(
 http_option: Final = partial(click.option, "--http", type=AddressOption(), envvar="RECEIVER_HTTP", show_envvar=True)
 
 
-def keep_last_value(context: click.Context, option: click.Parameter, values: tuple[Any, ...]) -> Any:
-    """Return the last value of a repeated option, and warn if the values differ.
-
-    Such an option selects what a command changes. Earlier releases silently took the last value. An existing script
-    must neither start to fail nor change more than before, so repeating it is only a warning.
-    """
-    warned = context.meta.setdefault(f"{__name__}.warned", set())  # a LazyCommand parses its arguments twice
-    if len(set(values)) > 1 and option.name not in warned:
-        warned.add(option.name)
-        click.echo(f"only the last {option.opts[0]} is used; run the command once for each", err=True)
-    return values[-1] if values else None
+def only_value(_: click.Context, __: click.Parameter, values: tuple[Any, ...]) -> Any:
+    """Refuse a second value, which click would take instead of the first."""
+    if len(values) > 1:
+        raise click.BadParameter("can only be given once; run the command once for each")
+    return values[0] if values else None
 
 
-single_option: Final = partial(click.option, multiple=True, callback=keep_last_value)
-"""Like `click.option`, for an option that takes one value and warns if it is given several."""
+single_option: Final = partial(click.option, multiple=True, callback=only_value)
+"""Like `click.option`, for an option that selects what a command changes."""
 
 
 def serving_options(command: F) -> F:
@@ -57,12 +51,11 @@ def serving_options(command: F) -> F:
     return http(page(command))
 
 
-def parse_message_part(_: click.Context, __: click.Parameter, value: str | tuple[str, ...] | None) -> str | None:
+def parse_message_part(
+    context: click.Context, option: click.Parameter, value: str | tuple[str, ...] | None
+) -> str | None:
     """Check the source or the key of a message. An option needs `multiple`, so that a second value is not dropped."""
-    if isinstance(value, tuple):
-        if len(value) > 1:
-            raise click.BadParameter("can only be given once")
-        value = value[0] if value else None
-    if value is not None and (not value or value.encode(errors="replace").decode() != value):
+    text: str | None = only_value(context, option, value) if isinstance(value, tuple) else value
+    if text is not None and (not text or text.encode(errors="replace").decode() != text):
         raise click.BadParameter("must be UTF-8, and not empty")
-    return value
+    return text

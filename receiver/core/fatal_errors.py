@@ -40,7 +40,6 @@ _EXPECTED_ERRORS: Final = (
 _EXPECTED_ERRORS_IF_IMPORTED: Final = (
     "receiver.core.consume.demo:DemoFailed",
     "receiver.core.consume.subscription:SubscriptionRefused",
-    "receiver.core.restore.replay:ReplayRefused",
 )
 """These are named by text, because most commands do not need their large modules.
 

@@ -15,12 +15,13 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
-from receiver.core.records.access import RowReader, if_migrated, sql
+from receiver.core.records.access import RowReader, sql
 from receiver.core.records.outbox.rows import ANY_FOR_OTHER_QUEUE
 from receiver.core.records.state import (
     CALL_TIMEOUT_S,
     FORGET_OTHER_QUEUES,
     RECEIVED_QUEUES,
+    is_readable,
     read_embedded_queue,
     write_embedded_queue,
 )
@@ -56,9 +57,11 @@ def refuse_separate_url(variables: Mapping[str, str]) -> None:
 
 def read_embedded_queue_id(variables: Mapping[str, str]) -> str | None:
     """Return the id of the embedded Orbit's queue, or None if the database has none, or lacks the receiver's tables."""
-    return _with_connection(
-        variables, lambda lane: if_migrated(lane.read(read_embedded_queue, budget_s=CALL_TIMEOUT_S))
-    )
+
+    async def read(transaction: Transaction) -> str | None:
+        return await read_embedded_queue(transaction) if await is_readable(transaction) else None
+
+    return _with_connection(variables, lambda lane: lane.read(read, budget_s=CALL_TIMEOUT_S))
 
 
 def has_embedded_tables(variables: Mapping[str, str]) -> bool:

@@ -11,9 +11,10 @@ from orbit.runtime.output import write_lines
 from receiver.core.command.run import connect_orbit_and_database, print_stderr, with_settings
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.settings import load_consume_settings
-from receiver.core.setup.binding import NODE_CANNOT_BIND, rebind
+from receiver.core.setup.binding import rebind
 from receiver.core.setup.senders import read_other_senders
 from receiver.core.setup.startup import check_at_start
+from receiver.core.setup.tables import ALL_TABLES, check_tables
 
 if TYPE_CHECKING:
     from orbit.sdk import Binding
@@ -26,18 +27,16 @@ async def bind(settings: ConsumeSettings) -> None:
     configure_logging("WARNING")
     async with connect_orbit_and_database(settings, "receiver-bind") as (client, lane):
         subscription = await find_subscription(client, settings)
+        await check_tables(lane, writes=ALL_TABLES)
         await check_at_start(lane)
         other_senders = await read_other_senders(lane, settings)
-        updated = await rebind(client, lane, settings, subscription)
+        new = await rebind(client, lane, settings)
     if other_senders:
         print_stderr(
             "from its next start, this receiver also submits the outbox's tasks; one that another application's"
             f" receiver ({', '.join(other_senders)}) sends too can run twice"
         )
-    if updated is None or updated.binding is UNSET:  # Orbit is too old to have bindings
-        print_stderr(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
-        return
-    old, new = subscription.binding, updated.binding
+    old = subscription.binding
     write_lines(_format_binding(new))
     if old is not UNSET and old != new:
         print_stderr(f"before: {_format_binding(old)}")
@@ -47,9 +46,6 @@ async def bind(settings: ConsumeSettings) -> None:
             )
         if old.handler and old.name != new.name:
             print_stderr(f"your handler does not get the results again that this database has stored as {old.name}")
-            # An older Orbit keeps no earlier names. Then only the database has the old one, and a backup lacks it.
-            if updated.earlier_names is UNSET:
-                print_stderr("this Orbit does not remember that name: do not restore a backup from before this command")
         # After a mere rename, the events under the old name are still recognised, even if `database_id` is new. But an
         # old name is only remembered if a handler has run under it.
         keeps_stored_rows = old.name != new.name and old.location == new.location and old.handler

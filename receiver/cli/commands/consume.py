@@ -7,9 +7,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-import click
-from click.core import ParameterSource
-
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
@@ -37,9 +34,7 @@ def consume_command(http: Address | None, page: Address | None, *, page_buttons:
     if page is not None:
         from receiver.dashboard.commands.page_servers import make_dashboard_server
 
-        # Up to 0.10.0, this command ignored RECEIVER_PAGE_BUTTONS. One that is meant for the workers must not stop it.
-        is_typed = click.get_current_context().get_parameter_source("page_buttons") is ParameterSource.COMMANDLINE
-        serve_page = make_dashboard_server(page, has_buttons=page_buttons, may_omit_buttons=not is_typed)
+        serve_page = make_dashboard_server(page, has_buttons=page_buttons)
     if wait:
         wait_for_services(http)
     settings = read_settings(load_consume_settings)

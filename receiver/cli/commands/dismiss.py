@@ -36,7 +36,7 @@ async def dismiss(settings: ConsumeSettings) -> None:
         # Whoever follows the advice for another problem does not mean to give up results that can still be fetched.
         is_gap_kept = gap is not None and gap.can_be_fetched and bool(reports)
         if gap is not None and not is_gap_kept:
-            await client.end_gap(settings.subscription_id, gap.number)
+            await client.end_gap(settings.subscription_id, gap.number, fetched=False)
             reports.append(gap.title)
     for report in reports:
         print_stderr(printable(report))

@@ -6,6 +6,7 @@ In a project that shows no sign of using Orbit, the command only checks what `fi
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
@@ -18,7 +19,7 @@ from orbit.sdk import OrbitClient
 from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
 from receiver import features
-from receiver.cli.commands.doctor_database import diagnose_database
+from receiver.cli.commands.doctor_database import INBOX_ONLY, diagnose_database
 from receiver.cli.commands.prepare import export_project_handler
 from receiver.cli.commands.status import survey_receiver
 from receiver.core.command.check import Check, CheckState, check_ignored_settings
@@ -30,6 +31,7 @@ from receiver.core.ignored_settings import describe_ambiguous_period, describe_a
 from receiver.core.retention.requirements import find_unmet_requirements
 from receiver.core.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
 from receiver.core.setup import StartRefused, advice
+from receiver.core.setup.node import check_node
 from receiver.core.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
@@ -118,6 +120,8 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     can_start = subscribed
     async for check in diagnose_database(dsn, settings, subscribed=subscribed):
         can_start &= check.state is not CheckState.FAILED
+        if check is INBOX_ONLY and settings is not None:
+            settings = replace(settings, inbox_only=True)
         yield check
     if settings is not None and can_start:
         for check in await _check_retention(settings, variables):
@@ -146,8 +150,9 @@ def _checks_from_survey(survey: Survey) -> Iterator[Check]:
 async def _check_subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Check]:
     """Check the subscription in Orbit. Also return the settings, which then have its id."""
     try:
-        settings = await with_subscription(settings)
         async with OrbitClient(settings.url, settings.credentials) as client:
+            await check_node(client)
+            settings = await with_subscription(settings, client)
             await find_subscription(client, settings)
     except expected_errors() as error:
         return settings, Check(CheckState.FAILED, "subscription", explain_error(error), advice.for_subscription(error))

@@ -7,6 +7,7 @@ come warnings about what does not prevent a start.
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
@@ -21,30 +22,27 @@ from receiver import features
 from receiver.core.command.check import Check, CheckState
 from receiver.core.command.collations import check_collations
 from receiver.core.fatal_errors import expected_errors, explain_error
-from receiver.core.observe.problems import NO_QUARANTINE
-from receiver.core.records.fence import is_paused
 from receiver.core.records.state import CALL_TIMEOUT_S
-from receiver.core.restore.fence import NO_FENCE_ADVICE, NO_FENCE_EFFECT
 from receiver.core.retention.requirements import advice_to_grant
 from receiver.core.settings import DEFAULT_NAME, describe_weak_tls
-from receiver.core.setup import advice
-from receiver.core.setup.binding import NO_BINDING_EFFECT, BindingRefused, check_binding
+from receiver.core.setup import StartRefused, advice
+from receiver.core.setup.binding import BindingRefused, check_binding
+from receiver.core.setup.patches import require_write_guards
 from receiver.core.setup.probe import Probe
 from receiver.core.setup.startup import (
-    MIGRATE_ADVICE,
     USE_INNODB,
     DatabaseRefused,
     check_database,
-    check_quarantine,
     check_session,
     find_settings_left_out,
     is_other_collation,
     tables_without_rollback,
 )
+from receiver.core.setup.tables import ALL_TABLES, INBOX_ONLY_ADVICE, INBOX_ONLY_EFFECT, check_tables
 from receiver.core.setup.time_zone import check_time_zone
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
@@ -53,6 +51,7 @@ if TYPE_CHECKING:
 _CANNOT_CONNECT: Final = frozenset({2002, 2003})
 """MySQL's error numbers for a server that cannot be reached, over a socket file and over TCP."""
 _SELECT_DATABASE_AND_ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
+INBOX_ONLY: Final = Check(CheckState.WARNING, "server and tables", INBOX_ONLY_EFFECT, INBOX_ONLY_ADVICE)
 _COMMIT_UNTESTED_WITHOUT_EVENT: Final = Check(
     CheckState.WARNING,
     "COMMIT",
@@ -95,25 +94,41 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
                 yield commit_untested if skipped else Check(CheckState.OK, name)
         has_handler = settings is not None and settings.handler is not None
         embedded = settings is not None and settings.embedded
-        results = await _check_tables(lane, scope, has_handler=has_handler, embedded=embedded)
-        for feature in features.installed():
-            results += await feature.diagnose(lane, settings, subscribed=subscribed)
-        for result in results:
+        for result in await _check_tables(lane, has_handler=has_handler, embedded=embedded):
             yield result
-        if settings is not None and subscribed:
-            yield await _check_binding(lane, settings)
+        async for result in _check_further_tables(lane, settings, subscribed=subscribed):
+            yield result
         if settings is not None and has_handler:
             async for result in _check_handler_safety(lane, settings.handler):
                 yield result
 
 
-async def _check_tables(lane: Lane, scope: Mapping[str, str], *, has_handler: bool, embedded: bool) -> list[Check]:
+async def _check_further_tables(
+    lane: Lane, settings: ConsumeSettings | None, *, subscribed: bool
+) -> AsyncIterator[Check]:
+    """Check the tables beyond those of `schema.sql`, and then what is stored in them."""
+    has_handler = settings is not None and settings.handler is not None
+    try:
+        inbox_only = await check_tables(lane, writes=ALL_TABLES, inbox_suffices=not has_handler)
+    except StartRefused as error:
+        yield Check(CheckState.FAILED, "server and tables", str(error))
+        return
+    except DatabaseRefused:  # the probe has reported that the inbox is missing
+        return
+    if inbox_only:
+        yield INBOX_ONLY
+    for feature in () if inbox_only else features.installed():
+        for result in await feature.diagnose(lane, settings, subscribed=subscribed):
+            yield result
+    if settings is not None and subscribed:
+        yield await _check_binding(lane, replace(settings, inbox_only=inbox_only))
+
+
+async def _check_tables(lane: Lane, *, has_handler: bool, embedded: bool) -> list[Check]:
     """Check the tables and the account beyond what a start does."""
     collations = await lane.read(check_collations, budget_s=CALL_TIMEOUT_S)
     find_warnings = partial(_find_warnings, has_handler=has_handler, embedded=embedded)
     warnings = await lane.read(find_warnings, budget_s=CALL_TIMEOUT_S)
-    if await is_paused(lane, scope) is None:  # the fence's table is missing
-        warnings.append((NO_FENCE_EFFECT, NO_FENCE_ADVICE))
     return [*collations, *(Check(CheckState.WARNING, "server and tables", *warning) for warning in warnings)]
 
 
@@ -121,13 +136,11 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
     name = "binding"
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            database = await check_binding(client, lane, settings)
+            await check_binding(client, lane, settings)
     except BindingRefused as error:
         return Check(CheckState.FAILED, name, error.reason, error.todo)
     except expected_errors() as error:
         return Check(CheckState.FAILED, name, explain_error(error))
-    if database.unusable is not None:  # why the database cannot store the id by which a binding identifies it
-        return Check(CheckState.WARNING, name, f"{NO_BINDING_EFFECT}, because {database.unusable}", MIGRATE_ADVICE)
     return Check(CheckState.OK, name)
 
 
@@ -139,10 +152,11 @@ async def _check_handler_safety(lane: Lane, handler: object) -> AsyncIterator[Ch
         if left_out := await lane.read(find_settings_left_out, budget_s=CALL_TIMEOUT_S):
             yield Check(CheckState.WARNING, "your function", *left_out)
         await check_time_zone(lane, handler)
+        require_write_guards()
     except DatabaseRefused as error:
         for problem in error.problems:
             yield Check(CheckState.FAILED, "your function", str(problem), problem.advice or UNSET)
-    except DatabaseError as error:
+    except (DatabaseError, StartRefused) as error:
         yield Check(CheckState.FAILED, "your function", str(error))
 
 
@@ -162,8 +176,6 @@ async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedde
     """Return the database's problems that do not prevent a start, each with advice."""
     _, tables = await check_database(transaction)
     warnings = [(change, "nothing, if it was added on purpose; it has no effect") for change in tables.harmless]
-    if missing := await check_quarantine(transaction):
-        warnings.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
     # With an embedded Orbit, we use the application's own account. That also runs the migrations, so its further
     # privileges are no reason for a warning.
     if embedded:

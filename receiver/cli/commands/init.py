@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit.mysql.errors import DatabaseError, NotCommitted
-from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configured_level
 from orbit.runtime.output import write_lines
-from orbit.sdk import HTTPError, OrbitClient
+from orbit.sdk import HTTPError
 from receiver.core.command.run import (
     connect_orbit_and_database,
     exit_on_error,
@@ -27,6 +26,7 @@ from receiver.core.restore.gap import end_gap_if_empty
 from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
 from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.core.setup.last_handler import check_reopened
+from receiver.core.setup.node import check_node
 from receiver.core.setup.subscribe import find_first_closed, list_other_receivers, subscribe, window_advice
 
 if TYPE_CHECKING:
@@ -124,11 +124,11 @@ def _subscribe(settings: Settings) -> None:
 
 
 async def _subscribe_with_database(settings: Settings) -> Subscription:
-    async with Lane(settings.dsn, name="receiver-init") as lane:
+    async with connect_orbit_and_database(settings, "receiver-init") as (client, lane):
+        await check_node(client)
         subscription = await subscribe(settings, lane)
-        async with OrbitClient(settings.url, settings.credentials) as client:
-            with suppress(DatabaseError):  # the receiver's start repeats the check
-                await check_reopened(client, lane, settings, subscription)
+        with suppress(DatabaseError):  # the receiver's start repeats the check
+            await check_reopened(client, lane, settings, subscription)
         return subscription
 
 
@@ -136,9 +136,9 @@ async def _say_what_was_missed(settings: Settings, subscription: Subscription) -
     """Return whether the subscription has a gap, about which the operator should decide first."""
     if closed := await find_first_closed(settings, subscription):
         print_stderr(
-            f"this is a new subscription, because the closed one, {closed.subscription_id}, has another database, or"
-            " Orbit's node is too old to reopen it. Results from before now are neither delivered nor checked after a"
-            " restore. To fetch those of this application, with the permission tasks:read, run:"
+            f"this is a new subscription, because the closed one, {closed.subscription_id}, has another database."
+            " Results from before now are neither delivered nor checked after a restore. To fetch those of this"
+            " application, with the permission tasks:read, run:"
             f" receiver replay --since {closed.created_at}"
         )
     try:

@@ -17,6 +17,8 @@ def migrate(*, check: bool) -> None:
     steps = run_or_exit(run_steps(dsn, check=check))
     for step in steps:
         print_stderr(f"{'missing' if check else 'done'}: {step.effect}")
+        if check and not step.shapes:  # an index, which the usual account may not add
+            print_stderr(f"{step.statement.text};")
     if not (check and steps):
         with exit_on_error():
             for feature in features.installed():

@@ -28,6 +28,7 @@ from orbit.terminal.progress import progress
 from receiver.core.command.pruning import ACCOUNT_ADVICE, PruneRun
 from receiver.core.command.run import (
     EXIT_USAGE,
+    connect_orbit_and_database,
     fail,
     get_orbit_variables_or_exit,
     print_stderr,
@@ -57,7 +58,9 @@ from receiver.core.settings import (
     warn_of_weak_tls,
 )
 from receiver.core.setup.names import read_names
+from receiver.core.setup.node import check_node
 from receiver.core.setup.startup import check_essentials
+from receiver.core.setup.tables import check_tables
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -114,8 +117,7 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
-    if not dry_run:
-        run_or_exit(_refuse_during_restore(settings))
+    run_or_exit(_check_start(settings, dry_run=dry_run))
     run, cleaners = PruneRun(dsn, settings, older_than), [] if dry_run else load_cleaners()
     for cleaner in cleaners:
         run_or_exit(cleaner.before_prune(run), variable)
@@ -137,9 +139,13 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         write_lines(f"{prefix}_results={pruned.events} saved_bytes={pruned.saved_bytes}{outbox_field}")
 
 
-async def _refuse_during_restore(settings: Settings) -> None:
-    async with Lane(settings.dsn, name="receiver-prune-check") as lane:
-        await Fence.joined(lane, settings.scope)
+async def _check_start(settings: Settings, *, dry_run: bool) -> None:
+    """Only the usual account is checked, because the one that deletes may be limited to some of the tables."""
+    async with connect_orbit_and_database(settings, "receiver-prune-check") as (client, lane):
+        await check_tables(lane)
+        if not dry_run:
+            await Fence.joined(lane, settings.scope)
+        await check_node(client)
 
 
 async def _prune_inbox(

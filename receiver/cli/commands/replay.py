@@ -22,7 +22,7 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.output import write_lines
-from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
+from orbit.sdk import Binding, DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.core.command.inspection import resolve_task_id
@@ -40,6 +40,7 @@ from receiver.core.setup.binding import BindingRefused, bind, check_binding
 from receiver.core.setup.names import read_names
 from receiver.core.setup.probe import Probe
 from receiver.core.setup.startup import check_handler_tables
+from receiver.core.setup.tables import ALL_TABLES, check_tables
 
 if TYPE_CHECKING:
     from orbit.protocol.http.replay import ReplayPage
@@ -107,10 +108,10 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
         AsyncExitStack() as stack,
     ):
         subscription = await find_subscription(client, settings)
-        await _check_database(client, lane, settings, subscription, dry_run=dry_run)
+        binding = await _check_database(client, lane, settings, subscription, dry_run=dry_run)
         fence = Fence(settings.scope, has_handler=settings.handler is not None)
         admission = Admission(settings, fence.require, fence.check_server)
-        await admission.prepare(lane, subscription, subscription.binding or None)
+        await admission.prepare(lane, subscription, binding)
         if not dry_run:
             await _warn_of_dangers(client, lane, settings, subscription, selections[0].source)
             await fence.resume(lane)  # declares that no restore is running
@@ -120,7 +121,6 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
             for selection, page in pages.items():
                 await replayer.run(selection, page, dry_run=dry_run, progress=advance)
         if not dry_run:
-            _report_unrecorded(replayer)
             if gap_page := pages.get(
                 ReplaySelection(ReplaySource.GAP)
             ):  # the whole gap, and not a part by time or task
@@ -137,7 +137,7 @@ async def _read_first_pages(replayer: Replay, selections: list[ReplaySelection])
     """Read these in advance, because they have the totals for the progress bar."""
     pages: dict[ReplaySelection, ReplayPage] = {}
     for selection in reversed(selections):
-        # The subscription's own page tells whether there is a gap, and an older node knows none.
+        # The subscription's own page tells whether there is a gap.
         if selection.source is ReplaySource.GAP and pages and not any(page.gap for page in pages.values()):
             continue
         try:
@@ -149,15 +149,6 @@ async def _read_first_pages(replayer: Replay, selections: list[ReplaySelection])
     return dict(reversed(pages.items()))
 
 
-def _report_unrecorded(replayer: Replay) -> None:
-    if not replayer.adoption.records_stored:
-        print_stderr("this Orbit cannot record results from before the subscription: replay again after a restore")
-    elif replayer.adoption.has_refused_unowed:
-        print_stderr(
-            "this Orbit cannot record refused results from before the subscription: replay again after a restore"
-        )
-
-
 async def _end_gap(client: OrbitClient, settings: ConsumeSettings, replayer: Replay, first_page: ReplayPage) -> None:
     """End the gap that a replay has fetched, unless an operator has yet to act on it."""
     if first_page.gap is UNSET or replayer.counts.refused:
@@ -166,7 +157,7 @@ async def _end_gap(client: OrbitClient, settings: ConsumeSettings, replayer: Rep
     if may_be_removed(await replayer.page(ReplaySelection(task_id="0" * 32))):
         print_stderr("Orbit's retention has removed tasks that ended during the gap; see: receiver status")
     else:
-        await client.end_gap(settings.subscription_id, first_page.gap.number)
+        await client.end_gap(settings.subscription_id, first_page.gap.number, fetched=True)
 
 
 def _report_removed_results(selection: ReplaySelection, subscription: Subscription, counts: ReplayCounts) -> None:
@@ -187,8 +178,9 @@ def _report_removed_results(selection: ReplaySelection, subscription: Subscripti
 
 async def _check_database(
     client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription, *, dry_run: bool
-) -> None:
-    """Run the checks of a receiver's start, and bind the subscription to this receiver unless this is a dry run."""
+) -> Binding | None:
+    """Run the checks of a receiver's start, and bind the subscription unless this is a dry run. Return its binding."""
+    await check_tables(lane, writes=ALL_TABLES)
     probe = Probe(lane, **settings.store_arguments)
     for check in probe.checks().values():
         await check()
@@ -201,9 +193,12 @@ async def _check_database(
                 f"this queue's events are stored as {', '.join(other_names)}, and none as {settings.consumer_name}",
                 "correct RECEIVER_NAME, or confirm it with: receiver bind",
             )
-    await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
+    if dry_run:
+        await check_binding(client, lane, settings)
+    binding = (subscription.binding or None) if dry_run else await bind(client, lane, settings, subscription)
     if settings.handler is not None:
         await check_handler_tables(lane)
+    return binding
 
 
 async def _warn_of_dangers(

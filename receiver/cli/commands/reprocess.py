@@ -31,7 +31,9 @@ from receiver.core.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.settings import load_batch_size, load_mistakes, load_settings, warn_of_weak_tls
 from receiver.core.setup.last_handler import read_configured_handler
+from receiver.core.setup.patches import require_write_guards
 from receiver.core.setup.startup import check_essentials
+from receiver.core.setup.tables import ALL_TABLES, check_tables
 from receiver.core.setup.time_zone import check_time_zone
 
 if TYPE_CHECKING:
@@ -82,10 +84,10 @@ async def _reprocess(
     """Run the function over the events. Return the final position, which also has the counts."""
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
+            require_write_guards()
+            await check_tables(lane, writes=ALL_TABLES)
             await check_essentials(lane)
             await check_time_zone(lane, function)
-            if reason := await state.why_unusable(lane):
-                raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
             if is_handler_named(function, await read_configured_handler(lane, settings) or ""):
                 print_stderr(
                     "warning: this is the receiver's own handler, which has had these results before; if it inserts"

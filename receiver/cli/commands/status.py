@@ -1,7 +1,7 @@
 """`receiver status`: report on one screen whether the receiver is healthy.
 
-The order of the fields is public, because scripts read them by position. Fields that a release has added therefore come
-after those of earlier releases. Only a terminal gets the verdict first.
+The order of the fields is public, because scripts read them by position. So a new one goes to the end of
+`_LAST_FIELDS`. Only a terminal gets the verdict first.
 
 A *problem*, which includes an unanswered check, makes the command exit with 1. Warnings and notes are only printed.
 So is a check that was left out, because a credential with few permissions is no fault.
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
@@ -30,7 +31,6 @@ from receiver import features
 from receiver.core.command.run import EXIT_FAILURE, print_stderr, read_settings, run_or_exit
 from receiver.core.explanations import explain_error
 from receiver.core.inbox.outcome import Outcome
-from receiver.core.observe.problems import NO_QUARANTINE
 from receiver.core.observe.survey import CHECKS_KEY, Survey, result_or_unanswered, run_survey
 from receiver.core.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
 from receiver.core.observe.unanswered import Unanswered
@@ -38,7 +38,11 @@ from receiver.core.records.outbox.rows import MAX_ROWS
 from receiver.core.records.quarantine import MAX_DISCARDED_COUNTED
 from receiver.core.records.queries import MAX_COUNTED
 from receiver.core.settings import load_consume_settings
+from receiver.core.setup import StartRefused
+from receiver.core.setup.node import check_node
+from receiver.core.setup.startup import DatabaseRefused
 from receiver.core.setup.subscribe import with_subscription
+from receiver.core.setup.tables import INBOX_ONLY_ADVICE, INBOX_ONLY_EFFECT, with_mode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -48,13 +52,16 @@ if TYPE_CHECKING:
     from receiver.core.settings import ConsumeSettings
 
 QUERY_TIMEOUT_S: Final = 5.0
-_LATE_FIELDS: Final = (
+_LAST_FIELDS: Final = (
     *("outbox_changed_keys", "outbox_lost_at_least", "outbox_not_compared_until", "outbox_lost_unknown"),
     *("queue_paused", "flows_waiting", "flows", "notes"),
     *("paused_queues", "tasks_failed", "tasks_failed_capped", "verdict", "beat_in_charge", "beat_entries"),
     *("unserved_queues", "missing_keys", "flows_stalled", "flows_unchecked", "warnings"),
+    *("results_failed", "left_out", "stored_last_24_h_capped", "outbox_waiting_capped", "outbox_refused_capped"),
+    *("flows_waiting_capped", "results_failed_capped", "discarded_last_24_h", "discarded_last_24_h_capped"),
+    *("other_receivers", "mode"),
 )
-"""These are moved to the end of the report, in the order of their introduction."""
+"""The order of these fields. All others come first, as the survey has found them."""
 _MOST_COUNTED: Final = {
     "stored_last_24_h": MAX_COUNTED,
     "outbox_waiting": MAX_ROWS,
@@ -117,7 +124,7 @@ def _print_task_advice(report: dict[str, Any]) -> None:
         qualifier = "at least " if report.get("tasks_failed_capped") else ""
         print_stderr(f"tasks that have failed: {qualifier}{tasks}; see: receiver tasks")
     if report.get("tasks_needing_review"):
-        # The verdict is missing if Orbit is too old to list tasks for the dashboard. `receiver tasks` then fails too.
+        # The verdict is missing if the tasks could not be listed. `receiver tasks` then fails too.
         command = "receiver tasks" if "verdict" in report else "orbit task list"
         print_stderr(f"tasks that need review: {_format_count(report, 'tasks_needing_review')}; see: {command}")
     if retry_command := report.get("tasks_not_started_command"):
@@ -155,11 +162,13 @@ def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
 
 async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
     """Return the report. Its first field, `problems`, is a list of messages. What could not be read is absent."""
+    settings, refusal = await _decide_mode(settings)
     async with OrbitClient(settings.url, settings.credentials) as client:
         settings, failed_lookup = await _look_up_subscription(settings, client)
         surveying = asyncio.ensure_future(survey_receiver(settings, http, failed_lookup))
         summarizing = (
-            feature.summarize(settings, client, failed_lookup, surveying) for feature in features.installed()
+            feature.summarize(settings, client, failed_lookup, surveying)
+            for feature in (() if settings.inbox_only else features.installed())
         )
         survey, causes, is_paused, summaries = await asyncio.gather(
             surveying,
@@ -167,35 +176,41 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
             is_queue_paused(client, QUERY_TIMEOUT_S),
             asyncio.gather(*summarizing),
         )
-    report, problems = dict(survey.fields), list(survey.problems)
+    report, problems = dict(survey.fields), survey.problems
     if causes is not None:
         report |= _review_and_start_fields(causes)
     if is_paused:  # not a problem, because an operator has done it on purpose
         report["queue_paused"] = True
     if survey.warnings:
         report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in survey.warnings]
-    for fields, _ in summaries:
-        report |= fields
-    _move_to_end(report, _LATE_FIELDS)
-    for _, last_fields in summaries:
-        report |= last_fields
+    if settings.inbox_only:
+        report |= {"mode": "inbox_only", "notes": [as_typed(f"{INBOX_ONLY_EFFECT}; {INBOX_ONLY_ADVICE}")]}
+    for fields, further_fields in summaries:
+        report |= fields | further_fields
     report |= {f"{name}_capped": True for name, most in _MOST_COUNTED.items() if report.get(name, 0) >= most}
-    _move_to_end(
-        report, ("results_failed_capped", "discarded_last_24_h", "discarded_last_24_h_capped", "other_receivers")
-    )
-    # None means that the quarantine is missing or unusable. If the database has not answered at all, the field is
-    # absent.
-    if report.get("quarantined", 0) is None:
-        problems.append(NO_QUARANTINE)
     messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]
-    return {"problems": [as_typed(message) for message in messages]} | report
+    if refusal is not None:  # the queries that have failed for the same reason would only hide the advice
+        messages = [f"database: {refusal}", *(message for message in messages if not message.startswith("database: "))]
+    in_order = sorted(report, key=lambda name: _LAST_FIELDS.index(name) if name in _LAST_FIELDS else -1)
+    return {"problems": [as_typed(message) for message in messages]} | {name: report[name] for name in in_order}
+
+
+async def _decide_mode(settings: ConsumeSettings) -> tuple[ConsumeSettings, StartRefused | None]:
+    """Return the settings with their mode, or as they are, with the reason why a start would refuse the tables."""
+    try:
+        return await with_mode(settings, inbox_suffices=settings.handler is None), None
+    except StartRefused as error:
+        return settings, error
+    except (DatabaseError, DatabaseRefused):  # the survey reports an outage, and a missing inbox
+        return settings, None
 
 
 async def _look_up_subscription(
     settings: ConsumeSettings, client: OrbitClient
 ) -> tuple[ConsumeSettings, Unanswered | None]:
-    """Return the settings with their subscription, or as they are, with the reason why Orbit has not named it."""
+    """Return the settings with their subscription, or as they are, with the reason why Orbit cannot be used."""
     try:
+        await check_node(client)
         return await with_subscription(settings, client), None
     except InvalidConfiguration:  # Orbit has answered, and a setting is wrong
         raise
@@ -215,12 +230,6 @@ def _review_and_start_fields(causes: TaskCauses) -> dict[str, Any]:
     if unstarted.tasks:
         fields["tasks_not_started_command"] = as_typed(unstarted.command)
     return fields
-
-
-def _move_to_end(report: dict[str, Any], names: tuple[str, ...]) -> None:
-    for name in names:
-        if name in report:
-            report[name] = report.pop(name)
 
 
 async def survey_receiver(

@@ -41,7 +41,7 @@ class Tail:
     async def poll(self, initial_count: int) -> tuple[list[StoredEvent], bool]:
         """Return the events since the last call, oldest first, and whether some were left out.
 
-        The first call returns at most `initial_count` events. Raises NotCommitted and TooLarge. Safe to cancel.
+        The first call returns at most `initial_count` events. Raises NotCommitted. Safe to cancel.
         """
         newest_ids = await self._queries.newest_ids(PAGE_SIZE)
         if self._seen_ids is None:
@@ -55,7 +55,7 @@ class Tail:
         return events, has_gap
 
 
-@with_settings(load_settings)
+@with_settings(load_settings, inbox_suffices=True)
 async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
     """Print the last `lines` events, and then new ones until a signal arrives."""
     configure_logging("WARNING")

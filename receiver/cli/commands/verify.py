@@ -36,6 +36,7 @@ from receiver.core.restore.gap import read_gap
 from receiver.core.restore.loss import LossCheck
 from receiver.core.settings import load_dsn, warn_of_weak_tls
 from receiver.core.setup.senders import describe_other_senders, read_other_senders
+from receiver.core.setup.tables import check_tables_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
@@ -50,6 +51,8 @@ def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:
     settings = read_subscribed_settings() if platform else None
     dsn = read_settings(load_dsn) if settings is None else settings.dsn
     warn_of_weak_tls(dsn)
+    if settings is None:
+        run_or_exit(check_tables_of(dsn))
     if run_or_exit(_verify(dsn, settings, ignored, as_json=as_json)):
         raise SystemExit(EXIT_FAILURE)
 

@@ -31,6 +31,7 @@ from receiver.core.records.queries import CALL_TIMEOUT_S, Queries
 from receiver.core.restore.deliveries import discarded_in_orbit
 from receiver.core.settings import SETTINGS_ERRORS, load_consume_settings
 from receiver.core.setup import StartRefused
+from receiver.core.setup.node import check_node
 from receiver.core.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
@@ -80,9 +81,10 @@ async def try_orbit_request(request: Callable[[OrbitClient, str], Awaitable[T]],
         variables = {
             name: value for name, value in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE
         }
-        settings = await with_subscription(load_consume_settings(variables))
+        settings = load_consume_settings(variables)
         async with OrbitClient(settings.url, settings.credentials) as client:
-            return await request(client, settings.subscription_id)
+            await check_node(client)
+            return await request(client, (await with_subscription(settings, client)).subscription_id)
     except (OrbitError, StartRefused, *SETTINGS_ERRORS) as error:
         print_stderr(f"{failure_message}: {explain_error(error)}")
         return None

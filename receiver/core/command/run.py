@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import asynccontextmanager, contextmanager
-from functools import partial, wraps
+from functools import wraps
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
 
+from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.advice import as_typed
@@ -17,7 +18,7 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.runtime.process.journal import as_error
-from orbit.sdk import InvalidConfiguration, OrbitClient
+from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
 from orbit.sdk.greenlets import separate_loops
 from receiver.core.command.orbit_access import get_orbit_variables
 from receiver.core.fatal_errors import expected_errors, explain_error
@@ -28,7 +29,9 @@ from receiver.core.settings import (
     load_settings,
 )
 from receiver.core.setup import StartRefused
+from receiver.core.setup.node import check_node, is_outage
 from receiver.core.setup.subscribe import with_subscription
+from receiver.core.setup.tables import check_tables_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
@@ -86,8 +89,21 @@ def exit_on_error() -> Iterator[None]:
 
 
 def read_subscribed_settings() -> ConsumeSettings:
-    """Read the settings of `consume`, and ask Orbit for the subscription if none is configured."""
-    return run_or_exit(with_subscription(read_settings(load_consume_settings)))
+    """Read the settings of `consume`, check the node and the tables, and look up the subscription if necessary."""
+    return run_or_exit(_check_and_subscribe(read_settings(load_consume_settings)))
+
+
+async def _check_and_subscribe(settings: ConsumeSettings) -> ConsumeSettings:
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        try:
+            await check_node(client)
+        except OrbitError as error:
+            # Some repairs work while Orbit is down. The others fail at their own first request.
+            if not (settings.subscription_id and is_outage(error)):
+                raise
+        settings = await with_subscription(settings, client)
+    await check_tables_of(settings.dsn)
+    return settings
 
 
 def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
@@ -115,14 +131,22 @@ def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE)
 
 
 def with_settings(
-    loader: Callable[[Mapping[str, str]], object],
+    loader: Callable[[Mapping[str, str]], Settings | DSN], *, inbox_suffices: bool = False
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Callable[..., None]]:
     """Return a decorator that turns an async function into a synchronous command.
 
-    The command reads the settings with `loader`, and runs the function with them as its first argument. For the
-    settings of `consume`, it also looks the subscription up in Orbit if none is configured.
+    The command reads the settings with `loader`, checks the tables, and runs the function with the settings as its
+    first argument. `read_subscribed_settings` reads those of `consume`.
     """
-    get_settings = read_subscribed_settings if loader is load_consume_settings else partial(read_settings, loader)
+
+    def get_settings() -> Settings | DSN:
+        if loader is load_consume_settings:
+            return read_subscribed_settings()
+        settings = read_settings(loader)
+        run_or_exit(
+            check_tables_of(settings if isinstance(settings, DSN) else settings.dsn, inbox_suffices=inbox_suffices)
+        )
+        return settings
 
     def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
         @wraps(function)

@@ -20,14 +20,13 @@ from orbit.protocol.backoff import reconnect_delay
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import alive, health, monitoring
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
-from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
+from orbit.sdk import OrbitClient, OrbitError
 from receiver.core.command.orbit_access import may_start_orbit
 from receiver.core.command.run import read_settings, run_or_exit
-from receiver.core.consume.subscription import UNAVAILABLE_STATUSES
 from receiver.core.fatal_errors import explain_error
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.settings import check_optional_settings, load_dsn, load_settings
-from receiver.core.setup.binding import none_if_unsupported
+from receiver.core.setup.node import is_outage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -117,10 +116,9 @@ async def _check_orbit(settings: Settings) -> str | None:
     """Return why Orbit is unavailable, or None if it answers. Raises an error that waiting would not cure."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            # Any request would do. An Orbit that is too old to know this one has still answered.
-            await none_if_unsupported(client.get_permissions())
-    except (HTTPError, InvalidResponse, TransportError) as error:
-        if isinstance(error, HTTPError | InvalidResponse) and error.status not in UNAVAILABLE_STATUSES:
+            await client.get_permissions()  # any request would do
+    except OrbitError as error:
+        if not is_outage(error):
             raise
         return explain_error(error)
     return None

@@ -32,7 +32,9 @@ from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.queries import CALL_TIMEOUT_S, Queries
 from receiver.core.setup.binding import read_database_identity
+from receiver.core.setup.node import check_node
 from receiver.core.setup.startup import check_at_start
+from receiver.core.setup.tables import check_tables
 
 if TYPE_CHECKING:
     from orbit.sdk import ConsumerCounts, Delivery, InvalidDelivery
@@ -67,10 +69,12 @@ class Demo:
     async def run(self) -> tuple[str, str]:
         """Run the whole demo and return two lines to print, whose values come from Orbit's and MySQL's real answers.
 
-        Raises DemoFailed, DatabaseRefused, OrbitError and NotCommitted. When cancelled, it stops the consumer within 5
-        s. Everything stays for inspection.
+        Raises DemoFailed, StartRefused, DatabaseRefused, OrbitError and NotCommitted. When cancelled, it stops the
+        consumer within 5 s. Everything stays for inspection.
         """
+        await check_tables(self._lane, inbox_suffices=True)
         await check_at_start(self._lane)
+        await check_node(self._client)
         # The demo stores its event without calling a handler, so it refuses a receiver that uses one. Orbit only
         # records that for a subscription that a receiver has used, and the demo's is new, so ask the database.
         if (await read_database_identity(self._lane, self._settings)).handler:

@@ -64,14 +64,14 @@ async def open_event_path(
         concurrent_transactions(settings),
         batch_size=settings.batch_size,
         draining=draining,
-        find_discarded=quarantine.discarded_among,
+        find_discarded=None if settings.inbox_only else quarantine.discarded_among,
         observer=observer,
     )
     tally = Tally()
     delivery_handler = DeliveryHandler(
         queue,
         tally,
-        quarantine_writer.keep,
+        (lambda *_: None) if settings.inbox_only else quarantine_writer.keep,
         retry_rules=partial(retry_rules, quarantine),
         name=settings.consumer_name,
         subscription_id=settings.subscription_id,

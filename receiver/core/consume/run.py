@@ -10,9 +10,10 @@ from contextlib import AsyncExitStack, aclosing, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import DatabaseError
+from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, NotCommitted
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
+from orbit.runtime.retry import retry
 from orbit.sdk import EventConsumer, OrbitClient, OrbitError
 from orbit.sdk.usercode.functions import called
 from receiver import features
@@ -31,7 +32,9 @@ from receiver.core.restore.gap import end_gap_if_empty
 from receiver.core.setup.binding import bind
 from receiver.core.setup.connections import warn_of_limit
 from receiver.core.setup.last_handler import record_configured_handler
+from receiver.core.setup.node import check_node
 from receiver.core.setup.startup import check_handler_tables
+from receiver.core.setup.tables import ALL_TABLES, INBOX_ONLY_ADVICE, INBOX_ONLY_EFFECT, with_mode
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -75,10 +78,20 @@ async def consume(
     subscription's id; see `resolve_subscription`. With `applies_retention`, delete old rows as the settings say, and
     Celery's expired results.
 
-    Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError or
-    DatabaseError before it takes any deliveries, and OrbitError if Orbit permanently refuses this consumer. During
+    Raises CannotListen, StartRefused, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError
+    or DatabaseError before it takes any deliveries, and OrbitError if Orbit permanently refuses this consumer. During
     outages of Orbit or the database, it waits.
     """
+
+    async def decide_mode() -> None:
+        nonlocal settings
+        settings = await with_mode(
+            settings, writes=ALL_TABLES, inbox_suffices=settings.handler is None and page is None
+        )
+
+    if not await shutdown.unless(decide_mode()):
+        _log.info("stopped before any delivery was taken")
+        return
     async with (
         HangWatch(shutdown.drain).watching() as hangs,
         OrbitClient(settings.url, settings.credentials) as client,
@@ -147,6 +160,7 @@ async def _run_startup_checks(
     The binding keeps a process with the wrong database from acknowledging these events.
     """
     probe, admission = database.probe, database.admission
+    await retry_while_unavailable(partial(check_node, client))
     subscription = await retry_while_unavailable(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
@@ -159,11 +173,23 @@ async def _run_startup_checks(
         await retry_while_unavailable(partial(check_requirements, client, probe.lane), has_answered=True)
     binding = await retry_while_unavailable(partial(bind, client, probe.lane, settings, subscription))
     await admission.prepare(probe.lane, subscription, binding)
+    if settings.inbox_only:
+        _log.warning("no quarantine", effect=INBOX_ONLY_EFFECT, todo=INBOX_ONLY_ADVICE)
+        return
+    await retry(partial(database.fence.resume, probe.lane), _delay_in_outage)
     await _log_gap(client, probe.lane, settings)
     await record_configured_handler(client, probe.lane, settings, admission.earlier_names)
     if not admission.earlier_names and (names := await probe.other_names()):
         # A new receiver name can be intended. But if it is a mistake, results end up where nobody looks for them.
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
+
+
+def _delay_in_outage(error: Exception, tries: int) -> float | None:
+    """The fence's row can be locked by another instance whose COMMIT hangs. No delivery is taken without the fence."""
+    if not (isinstance(error, CommitUnconfirmed) or (isinstance(error, NotCommitted) and error.kind.is_transient)):
+        return None
+    _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=str(error), probes=tries)
+    return 1.0
 
 
 async def _log_gap(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> None:

@@ -41,7 +41,10 @@ if TYPE_CHECKING:
 
 
 class Services:
-    """Connects the services to the path. Nothing runs before `start` and `loops`."""
+    """Connects the services to the path. Nothing runs before `start` and `loops`.
+
+    With only the two tables of `schema.sql`, there are just the monitor and the pause in outages.
+    """
 
     def __init__(
         self,
@@ -66,7 +69,8 @@ class Services:
         self.monitor = self._create_monitor(hangs)
         # The metrics cover the whole database, which other processes may use with other features.
         for feature in features.installed() if has_metrics else features.in_use():
-            feature.add_services(self)
+            if not settings.inbox_only:
+                feature.add_services(self)
         self._retention: RetentionJob | None = None
 
     async def start(self, shutdown: Shutdown, *, applies_retention: bool) -> bool:
@@ -82,20 +86,23 @@ class Services:
         for service in self.monitor.services:
             if not await shutdown.unless(service.start()):
                 return False
-        return (
-            await shutdown.unless(self._loss_watch.start())
-            and await shutdown.unless(self._early_retry.start())
-            and await shutdown.unless(log_leased_results(self.client, self.settings.subscription_id))
-        )
+        for start in () if self.settings.inbox_only else (self._loss_watch.start, self._early_retry.start):
+            if not await shutdown.unless(start()):
+                return False
+        return await shutdown.unless(log_leased_results(self.client, self.settings.subscription_id))
 
     def loops(self) -> list[Coroutine[Any, Any, Never]]:
         """Return the loops to run beside the consumer. Each must be `watched`, or it could hang unnoticed."""
         settings, database, path = self.settings, self.database, self._path
         lanes, fence = database.lanes, database.fence
+        advance_fence = None if settings.inbox_only else partial(fence.advance, lanes)
         loops = [
-            _pause_in_outages(
-                path.queue.health, path.consumer, path.store, database.probe, partial(fence.advance, lanes)
-            ),
+            _pause_in_outages(path.queue.health, path.consumer, path.store, database.probe, advance_fence),
+            watched("spare connections")(settings.allowance.close_spare)(),
+        ]
+        if settings.inbox_only:
+            return loops
+        loops += [
             self._early_retry.run(embedded=settings.embedded),
             self._early_retry.follow_requests(self.draining),
             keep_recording_mistakes(settings.mistakes, lanes, settings.scope),
@@ -104,7 +111,6 @@ class Services:
             keep_reporting_stored(
                 self.client, lanes, settings, database.admission.earlier_names, every_s=self._loss_watch.every_s
             ),
-            watched("spare connections")(settings.allowance.close_spare)(),
         ]
         if self._retention is not None:
             loops.append(self._retention.run(settings.retention))
@@ -133,7 +139,6 @@ class Services:
         )
         return LossWatch(
             loss_check,
-            database.lanes,
             recovery.replay_missing if settings.replays_automatically else None,
             recovery.before_check,
             embedded=settings.embedded,
@@ -143,13 +148,14 @@ class Services:
 
     def _create_monitor(self, hangs: HangWatch) -> Monitor:
         settings, path = self.settings, self._path
+        quarantine = None if settings.inbox_only else path.quarantine
         return Monitor(
             loss=self._loss_watch,
-            read_backlog=partial(read_backlog, self.client, settings.subscription_id, path.quarantine),
+            read_backlog=partial(read_backlog, self.client, settings.subscription_id, quarantine),
             hangs=hangs,
             consumer=path.consumer,
             store=path.store,
-            quarantine=path.quarantine,
+            quarantine=quarantine,
             keeper=path.quarantine_writer,
             lanes=self.database.lanes,
             database=path.queue.health,
@@ -161,15 +167,20 @@ class Services:
 
 @watched("outage check")
 async def _pause_in_outages(
-    health: Health, consumer: EventConsumer, store: Store, probe: Probe, advance_fence: Callable[[], Awaitable[None]]
+    health: Health,
+    consumer: EventConsumer,
+    store: Store,
+    probe: Probe,
+    advance_fence: Callable[[], Awaitable[None]] | None,
 ) -> Never:
     """Pause the consumer whenever the database is unavailable, and resume it when a probe succeeds."""
 
     async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
         # Raise the fence first, because that is how it notices that the database was dropped for a restore, or that an
         # operator has ended the restore with a replay. An error is left to the probe, which logs what is wrong.
-        with suppress(DatabaseError):
-            await advance_fence()
+        if advance_fence is not None:
+            with suppress(DatabaseError):
+                await advance_fence()
         return await probe.is_outage_over(in_doubt, probes)
 
     while True:

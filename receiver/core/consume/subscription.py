@@ -10,8 +10,10 @@ from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.runtime.logs import get_logger
 from orbit.runtime.retry import retry
-from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, SubscriptionClosed, TransportError
+from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, SubscriptionClosed
 from receiver.core.explanations import explain_error
+from receiver.core.setup.node import UNAVAILABLE_STATUSES as UNAVAILABLE_STATUSES  # noqa: PLC0414 - exported
+from receiver.core.setup.node import is_outage
 from receiver.core.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
@@ -20,8 +22,6 @@ if TYPE_CHECKING:
     from orbit.sdk import Subscription
     from receiver.core.settings import ConsumeSettings
 
-UNAVAILABLE_STATUSES: Final = frozenset({502, 503, 504})
-"""With these statuses, Orbit or a proxy in front of it says that Orbit is not available now."""
 MAX_RETRY_AFTER_S: Final = 60.0
 
 T = TypeVar("T")
@@ -71,11 +71,7 @@ async def retry_while_unavailable(call: Callable[[], Awaitable[T]], *, has_answe
     """
 
     def delay_after(error: Exception, tries: int) -> float | None:
-        if isinstance(error, HTTPError | InvalidResponse):
-            is_unavailable = error.status in UNAVAILABLE_STATUSES
-        else:
-            is_unavailable = has_answered and isinstance(error, TransportError)
-        if not is_unavailable:
+        if not (is_outage(error) and (has_answered or isinstance(error, HTTPError | InvalidResponse))):
             return None
         retry_after_s = min(getattr(error, "retry_after_s", None) or 0.0, MAX_RETRY_AFTER_S)
         delay_s = retry_after_s + reconnect_delay(tries - 1, random.random())  # noqa: S311 - spreads retries

@@ -32,9 +32,8 @@ if TYPE_CHECKING:
 
     from receiver.core.handler.scope import CallScope
 
-_HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
-"""Coroutines whose missing `await` does not fail the event. No row is lost, and handlers that were written for
-release 0.2.0 may omit that `await`."""
+_HARMLESS: Final = "sleep"
+"""The coroutine whose missing `await` does not fail the event, because it writes nothing."""
 
 _call_by_coroutine_id: Final[dict[int, CallScope]] = {}
 
@@ -59,7 +58,7 @@ def install_unawaited_hook() -> None:
         if call is None:
             warn(coroutine)
             return
-        is_harmless = coroutine.__qualname__ in _HARMLESS and not call.misplaced
+        is_harmless = coroutine.__qualname__ == _HARMLESS and not call.misplaced
         # Only Python's usual warning is given if nothing is lost, or if the handler has ended and the coroutine has no
         # transaction among its arguments, so that nothing shows that it was meant to write.
         if is_harmless or (call.dbapi.ended and not calls_in_arguments):
@@ -107,7 +106,7 @@ def _find_suspects(call: CallScope, held_ids: set[int]) -> set[int]:
     unstarted = {
         id(coroutine): coroutine
         for coroutine in list(_iter_gc_objects(CoroutineType, generations))
-        if getcoroutinestate(coroutine) == CORO_CREATED and coroutine.__qualname__ not in _HARMLESS
+        if getcoroutinestate(coroutine) == CORO_CREATED and coroutine.__qualname__ != _HARMLESS
     }
     if unstarted:
         for task in asyncio.all_tasks():  # a task will still start its coroutine

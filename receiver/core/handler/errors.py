@@ -1,7 +1,6 @@
 """Make the error of a handler's failed statement both SQLAlchemy's DBAPIError and a StatementFailed.
 
-One release raised only StatementFailed (with `errno`, `kind` and `reason`), and another only SQLAlchemy's error. The
-`except` clauses of handlers that were written for either release must keep working.
+A handler can catch it as either. Only StatementFailed has `errno`, `kind` and `reason`.
 """
 
 from __future__ import annotations

@@ -23,10 +23,9 @@ CELERY: Final = "celery"
 """The usual tag for a Celery message."""
 CELERY_WITH_END: Final = "celery-body"
 """The tag if the task's *end* must commit together with its body: its state for Celery's result backend, and the next
-tasks of its chain or chord. A receiver of release 0.6.0 cannot do that. It does not know this tag, and so refuses the
-result."""
+tasks of its chain or chord."""
 CELERY_ENCRYPTED: Final = "celery-encrypted"
-"""The tag for an encrypted message. It means the same as CELERY, but a receiver of 0.6.0 refuses it too."""
+"""The tag for an encrypted message. It means the same as CELERY."""
 CELERY_BODIES: Final = (CELERY, CELERY_WITH_END, CELERY_ENCRYPTED)
 
 USE_ONCE_ADVICE: Final = (

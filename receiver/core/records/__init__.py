@@ -10,6 +10,7 @@ receiver names. A *page* of a scan has at most `$most` rows, which follow the id
 
 schema          all tables as SQLAlchemy Core
 migrate         brings the tables to this version, with the files in `migrations/`
+indexes         adds the indexes that a table lacks
 dialect         how the tables differ on OceanBase
 catalog         which tables and privileges the account has
 privileges      whether the account can use a table

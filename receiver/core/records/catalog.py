@@ -13,6 +13,10 @@ from receiver.core.records.access import sql
 from receiver.core.records.schema import metadata
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sqlalchemy import Index
+
     from orbit.mysql.transaction import Transaction
 
 _OF_OUR_TABLES: Final = "WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN ($names)"
@@ -65,6 +69,16 @@ async def read_readable_tables(transaction: Transaction) -> set[str]:
 
 async def read_account(transaction: Transaction) -> Account:
     return Account(*(await transaction.fetch(_ACCOUNT))[0])
+
+
+def find_missing_indexes(visible: Mapping[str, VisibleTable]) -> list[Index]:
+    """Return the indexes that the first form of a table did not have, and that nobody has added. No I/O."""
+    return [
+        index
+        for name, table in sorted(visible.items())
+        for index in sorted(metadata.tables[name].indexes, key=lambda index: str(index.name))
+        if index.name not in table.indexes
+    ]
 
 
 def _quote(name: str) -> str:

@@ -5,7 +5,7 @@ once:
 
     no row ──INSERT──▶ whole ──REMOVE_RESULT──▶ without its result, as `receiver.core.records.body` describes
 
-REMOVE deletes a row in either state. A table that an older release has created may have no index but the primary key.
+REMOVE deletes a row in either state.
 
 To avoid deadlocks, every transaction locks events before views, each in the order of their keys. Pruning skips rows
 that are locked.

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from orbit.mysql.connection.session import SERVER_ID
-from receiver.core.records.access import RowReader, if_migrated, sql
+from receiver.core.records.access import RowReader, sql
 from receiver.core.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -32,9 +32,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.statement import Statement
 
-# The fence's next time. This release only needs it to grow, so adding a microsecond would be enough. It also jumps to
-# the current time for the sake of receivers of 0.4.0: after a restore, these only go on once the fence is later than
-# every time that they have seen in it.
+# The fence's next time. It must grow, also if the clock has gone back.
 _NEXT_TIME: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
 _SEEN: Final = "CAST($seen AS DATETIME(6))"
 """The highest time that this process has seen in the row."""
@@ -103,10 +101,7 @@ def server_run_id(server: str, number: int) -> str:
     return server if server == _CLUSTER else f"{server}/{number >> 24}"
 
 
-async def is_paused(lane: Lane | LanePool, scope: Mapping[str, str]) -> bool | None:
-    """Return whether the receiver waits for the end of a restore, or None without the table. Raises NotCommitted."""
-    rows = await if_migrated(RowReader(lane, scope, CALL_TIMEOUT_S).fetch(READ))
-    if rows is None:
-        return None
-    _server, _number, _raised_at, paused = rows[0]
+async def is_paused(lane: Lane | LanePool, scope: Mapping[str, str]) -> bool:
+    """Return whether the receiver waits for the end of a restore. Raises NotCommitted."""
+    ((_server, _number, _raised_at, paused),) = await RowReader(lane, scope, CALL_TIMEOUT_S).fetch(READ)
     return bool(paused)

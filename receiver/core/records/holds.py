@@ -75,13 +75,13 @@ _LINEAGES: Final = sql(
 
 async def find_histories(rows: RowReader, keys: Collection[str]) -> dict[str, str]:
     """Map each key to the first key of its history. A retry by Celery names that as its lineage."""
-    lineages = await rows.fetch_if_migrated(_LINEAGES, keys=[key for key in keys if is_derived(key)])
+    lineages = await rows.fetch(_LINEAGES, keys=[key for key in keys if is_derived(key)])
     return {key: key for key in keys} | {key: lineage for key, lineage in lineages if lineage}
 
 
 async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str, str]:
     """Map each of these keys whose history has receipts to the first key of that history."""
-    if not keys or not await rows.fetch_if_migrated(ANY_RECEIPT):
+    if not keys or not await rows.fetch(ANY_RECEIPT):
         return {}
     history_of = await find_histories(rows, keys)
     pages = keyset_pages(partial(rows.fetch, _KEYS_WITH_RECEIPTS, keys=list(set(history_of.values()))), after="")

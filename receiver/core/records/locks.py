@@ -14,7 +14,7 @@ from typing import Final
 from orbit.mysql.statement import Statement
 
 ROWS: Final = 1024
-"""Names that share a row wait for each other. More rows would slow down older releases, which scan the whole table."""
+"""Names that share a row wait for each other."""
 
 _ROW: Final = (
     "INTO receiver_state (consumer_name, queue_id, name, value, updated_at) VALUES ('', '', {}, '', UTC_TIMESTAMP(6))"

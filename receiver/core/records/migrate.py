@@ -13,11 +13,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from importlib import resources
 from typing import TYPE_CHECKING, Final, NamedTuple
-
-from sqlalchemy.schema import CreateIndex
 
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
@@ -27,7 +24,8 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.core.records.access import sql
 from receiver.core.records.dialect import ddl_for
-from receiver.core.records.schema import SHAPES, metadata, receiver_quarantine, shapes_of, statements_in
+from receiver.core.records.indexes import add_index, read_missing_indexes
+from receiver.core.records.schema import SHAPES, metadata, shapes_of, statements_in
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.tables import TableShape
@@ -84,8 +82,9 @@ STEPS: Final = tuple(sorted(_read_steps(), key=lambda step: step.version))
 async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationStep] = STEPS) -> Sequence[MigrationStep]:
     """Run the missing steps and return them. With `check`, change nothing, and return what is missing.
 
-    The account needs SELECT, and the privileges of the steps (CREATE). Raises MigrationRefused if an operator has to
-    act first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and repeat.
+    A missing index counts as a step. The account needs SELECT, CREATE, and for an index INDEX. Raises MigrationRefused
+    if an operator has to act, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to
+    cancel and repeat.
     """
     async with Lane(dsn, SCHEMA_TIMES, name="receiver-migrate") as lane:
         applied: list[MigrationStep] = []
@@ -95,13 +94,12 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
             )
             missing = [step for step in steps if step.version > version]
             if check:
-                return missing
+                return [*missing, *(await _index_steps(lane, version)).values()]
             if not missing:
-                # Release the migration's lock first, by closing the connection in an orderly way. If the server refuses
-                # an index, the connection is dropped, and OceanBase would keep its lock for a while.
-                await lane.hang_up()
-                await _add_indexes(lane)
-                return applied
+                index_steps = await _index_steps(lane, version)
+                await lane.hang_up()  # an index can take longer than another migration waits for the lock
+                await _add_indexes(dsn, index_steps)
+                return [*applied, *index_steps.values()]
             # Without this check, a step that has not set its version would run for ever.
             if applied and missing[0] is applied[-1]:
                 raise MigrationRefused(f"the step to version {missing[0].version} has not set the version; report this")
@@ -109,14 +107,23 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
             applied.append(missing[0])
 
 
-async def _add_indexes(lane: Lane) -> None:
-    """Add the indexes that an older quarantine table lacks.
+async def _index_steps(lane: Lane, version: int) -> dict[str, MigrationStep]:
+    missing = await read_missing_indexes(lane)
+    return {name: MigrationStep(version, f"create the index {name}", ddl, {}) for name, ddl in missing.items()}
 
-    They only save time, so errors are ignored, and an account without the privilege INDEX can migrate too.
-    """
-    for index in receiver_quarantine.indexes:
-        with suppress(DatabaseError):  # the index exists, or the account may not create it
-            await lane.define(Statement(str(CreateIndex(index))), budget_s=CALL_TIMEOUT_S)
+
+async def _add_indexes(dsn: DSN, steps: Mapping[str, MigrationStep]) -> None:
+    left = dict(steps)
+    for name, step in steps.items():
+        try:
+            await add_index(dsn, name, step.statement)
+        except DatabaseError as error:
+            statements = "".join(f"\n{rest.statement.text};" for rest in left.values())
+            raise MigrationRefused(
+                f"all tables are there, but the index {name} could not be added: {error}. Repeat this with an account"
+                f" that also has the privilege INDEX, or have an administrator run in this database:{statements}"
+            ) from None
+        del left[name]
 
 
 async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> None:

@@ -99,11 +99,8 @@ class Note(NamedTuple):
 
 
 async def read_with_prefix(lane: Lane | LanePool, scope: Mapping[str, str], prefix: str, most: int) -> list[Note]:
-    """Return up to `most` values whose names begin with `prefix`, or none if the table is missing.
-
-    Raises NotCommitted. Safe to cancel.
-    """
-    rows = await RowReader(lane, scope, CALL_TIMEOUT_S).fetch_if_migrated(_NAMED_LIKE, pattern=f"{prefix}%", most=most)
+    """Return up to `most` values whose names begin with `prefix`. Raises NotCommitted. Safe to cancel."""
+    rows = await RowReader(lane, scope, CALL_TIMEOUT_S).fetch(_NAMED_LIKE, pattern=f"{prefix}%", most=most)
     return [Note(*row) for row in rows]
 
 
@@ -175,6 +172,12 @@ async def read_embedded_queue(transaction: Transaction) -> str | None:
 
 async def write_embedded_queue(transaction: Transaction, queue_id: str | None) -> None:
     await write(transaction, _WHOLE_DATABASE, _EMBEDDED_QUEUE, queue_id or "")
+
+
+async def is_readable(transaction: Transaction) -> bool:
+    """Whether the table is there for this account. The start has checked that, but a restore can take it away."""
+    row = await transaction.fetch_one(_PRIVILEGES)
+    return row is not None and "SELECT" in row[0].upper().split(",")
 
 
 async def why_unusable(lane: Lane | LanePool) -> str | None:

@@ -2,8 +2,6 @@
 
 Each gets a delivery before it is stored. So it stays owed if the replay dies or refuses it, even if a restore then
 undoes that refusal. Orbit holds the delivery back for a while, so that a running receiver does not overtake the replay.
-
-An older node can only record an event once it is stored.
 """
 
 from __future__ import annotations
@@ -13,11 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
-from orbit.protocol.http.replay import READ_MAX, ReplaySource
+from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import DeliveryState
 from orbit.sdk.http.waiting import patiently
 from receiver.core.restore.deliveries import record_events
-from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -31,18 +28,11 @@ RETRY_FOR_S: Final = 30.0
 
 
 class Adoption:
-    """The record of one replay. The methods raise OrbitError, and are safe to cancel and to repeat.
-
-    With an older node, `has_refused_unowed` says that a refused event is not on its record, and `records_stored` is
-    false if not even the stored ones are.
-    """
+    """The record of one replay. The methods raise OrbitError, and are safe to cancel and to repeat."""
 
     def __init__(self, client: OrbitClient, subscription_id: str) -> None:
         self._client = client
         self._subscription_id = subscription_id
-        self.has_refused_unowed = False
-        self.records_stored = True
-        self._can_record = True
         self._refused: set[str] = set()
         self._first_added: set[str] = set()
 
@@ -59,28 +49,16 @@ class Adoption:
 
     def note_refused(self, entry: ReplayEntry) -> None:
         self._refused.add(entry.event_id)
-        self.has_refused_unowed |= entry.delivery_id is UNSET
 
     async def adopt(self, entries: Sequence[ReplayEntry]) -> dict[str, str]:
         """Have these events owed. Return the ids of their deliveries by event."""
         self._first_added = self._first_added or {entry.event_id for entry in entries if entry.delivery_id is UNSET}
-        return await self._record([entry.event_id for entry in entries], DeliveryState.PENDING) or {}
+        return await self._record([entry.event_id for entry in entries], DeliveryState.PENDING)
 
-    async def acknowledge(self, event_ids: Sequence[str], source: ReplaySource) -> None:
+    async def acknowledge(self, event_ids: Sequence[str]) -> None:
         """Have these events acknowledged, except the refused ones."""
-        stored = [event_id for event_id in event_ids if event_id not in self._refused]
-        # An older node sends the subscription's own deliveries again, and they are then acknowledged as duplicates.
-        if await self._record(stored, DeliveryState.ACKED) is not None or source is ReplaySource.SUBSCRIBED:
-            return
-        for start in range(0, len(stored), READ_MAX):
-            note = partial(self._client.note_replayed, self._subscription_id, stored[start : start + READ_MAX])
-            if self.records_stored and await none_if_unsupported(patiently(note, RETRY_FOR_S)) is None:
-                self.records_stored = False
+        await self._record([event_id for event_id in event_ids if event_id not in self._refused], DeliveryState.ACKED)
 
-    async def _record(self, event_ids: Sequence[str], state: DeliveryState) -> dict[str, str] | None:
-        if not self._can_record:
-            return None
+    async def _record(self, event_ids: Sequence[str], state: DeliveryState) -> dict[str, str]:
         recording = partial(record_events, self._client, self._subscription_id, event_ids, state)
-        delivery_ids = await patiently(recording, RETRY_FOR_S)
-        self._can_record = delivery_ids is not None
-        return delivery_ids
+        return await patiently(recording, RETRY_FOR_S)

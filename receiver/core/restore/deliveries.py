@@ -13,9 +13,7 @@ from msgspec import UNSET
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.protocol.http.replay import READ_MAX
-from orbit.sdk import DeliveryState, ErrorCode, HTTPError
-from receiver.core.quarantine.refusal import DISCARDED
-from receiver.core.setup.binding import none_if_unsupported
+from orbit.sdk import DeliveryState
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Sequence
@@ -53,25 +51,14 @@ async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: C
 async def filter_by_state(
     client: OrbitClient, subscription_id: str, state: DeliveryState, among: Collection[str]
 ) -> set[str]:
-    ids = list(among)
-    deliveries: list[DeliveryRecord] = []
-    try:
-        for start in range(0, len(ids), MAX_IDS_PER_REQUEST):
-            batch = ids[start : start + MAX_IDS_PER_REQUEST]
-            page = await client.list_deliveries(subscription_id, state=state, limit=MAX_IDS_PER_REQUEST, ids=batch)
-            deliveries += page.deliveries
-    except HTTPError as error:
-        # An Orbit server older than 0.4.0 refuses `ids`, so list all deliveries in this state instead.
-        if error.code != ErrorCode.INVALID_ARGUMENT:
-            raise
-        deliveries = await list_deliveries_in_state(client, subscription_id, state)
-    return {delivery.delivery_id for delivery in deliveries if not delivery.missed}.intersection(among)
+    deliveries = await find_deliveries(client, subscription_id, list(among), state)
+    return {delivery.delivery_id for delivery in deliveries if not delivery.missed}
 
 
 async def find_deliveries(
-    client: OrbitClient, subscription_id: str, delivery_ids: Sequence[str]
+    client: OrbitClient, subscription_id: str, delivery_ids: Sequence[str], state: DeliveryState | None = None
 ) -> list[DeliveryRecord]:
-    list_deliveries = partial(client.list_deliveries, subscription_id, limit=MAX_IDS_PER_REQUEST)
+    list_deliveries = partial(client.list_deliveries, subscription_id, state=state, limit=MAX_IDS_PER_REQUEST)
     pages = [
         await list_deliveries(ids=delivery_ids[start : start + MAX_IDS_PER_REQUEST])
         for start in range(0, len(delivery_ids), MAX_IDS_PER_REQUEST)
@@ -86,21 +73,16 @@ async def find_retried(client: OrbitClient, subscription_id: str, event_ids: Col
     release or credential could not tell Orbit of the discard.
     """
     acknowledged = await find_deliveries_of_events(client, subscription_id, event_ids, DeliveryState.ACKED)
-    return {delivery.event_id for delivery in acknowledged if delivery.cause == DISCARDED}.intersection(event_ids)
+    return {delivery.event_id for delivery in acknowledged if delivery.stored_after_discard}
 
 
 async def find_deliveries_of_events(
     client: OrbitClient, subscription_id: str, event_ids: Collection[str], state: DeliveryState | None = None
 ) -> list[DeliveryRecord]:
-    """Return the deliveries of these events, or none if the node is too old to search by events."""
     ids, deliveries = list(event_ids), []
     list_deliveries = partial(client.list_deliveries, subscription_id, state=state, limit=MAX_IDS_PER_REQUEST)
-    try:
-        for start in range(0, len(ids), MAX_IDS_PER_REQUEST):
-            deliveries += (await list_deliveries(event_ids=ids[start : start + MAX_IDS_PER_REQUEST])).deliveries
-    except HTTPError as error:
-        if error.code != ErrorCode.INVALID_ARGUMENT:
-            raise
+    for start in range(0, len(ids), MAX_IDS_PER_REQUEST):
+        deliveries += (await list_deliveries(event_ids=ids[start : start + MAX_IDS_PER_REQUEST])).deliveries
     return deliveries
 
 
@@ -111,13 +93,14 @@ async def record_events(
     state: DeliveryState,
     *,
     cause: str | None = None,
-) -> dict[str, str] | None:
-    """Give these events' deliveries a state. Return the deliveries' ids by event, or None if the node is too old."""
+    after_discard: bool = False,
+) -> dict[str, str]:
+    """Give these events' deliveries a state. Return the deliveries' ids by event."""
     delivery_ids: dict[str, str] = {}
     for start in range(0, len(event_ids), READ_MAX):
-        recording = client.record_events(subscription_id, event_ids[start : start + READ_MAX], state, cause=cause)
-        if (recorded := await none_if_unsupported(recording)) is None:
-            return None
+        recorded = await client.record_events(
+            subscription_id, event_ids[start : start + READ_MAX], state, cause=cause, after_discard=after_discard
+        )
         delivery_ids |= recorded.delivery_ids
     return delivery_ids
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records import event_sql
-from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.access import RowReader
 from receiver.core.records.state import CALL_TIMEOUT_S, pruned_until, removed_until
 
 if TYPE_CHECKING:
@@ -70,12 +70,8 @@ async def read_exemptions(
             discarded |= await Quarantine(lanes, **name_scope).discarded_among(unstored)
             # Read these after the inbox, because a prune records its time before it deletes rows. In the other order,
             # an event that is pruned in between would look lost.
-            prune_times.append(
-                await if_migrated(lanes.read(partial(pruned_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
-            )
-            removal_times.append(
-                await if_migrated(lanes.read(partial(removed_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
-            )
+            prune_times.append(await lanes.read(partial(pruned_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
+            removal_times.append(await lanes.read(partial(removed_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
     return Exemptions(stored, discarded, _latest(prune_times), _latest(removal_times))
 
 

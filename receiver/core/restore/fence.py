@@ -30,12 +30,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError, NotCommitted
+from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
 from orbit.mysql.transaction import Precondition
-from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from receiver.core.records import fence, state
-from receiver.core.records.access import if_migrated
 from receiver.core.records.fence import FenceReading
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.fence_state import FenceState, is_restoring
@@ -52,8 +50,6 @@ if TYPE_CHECKING:
 
 AFTER_STORING_S: Final = 1.0
 """The fence is raised this long after an event was stored, so that a dump from before that event has a lower one."""
-NO_FENCE_EFFECT: Final = "a restore under a running receiver is not noticed, and can double or lose your rows"
-NO_FENCE_ADVICE: Final = "run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table 0_receiver_fence"
 
 _RESTORING_REASON: Final = "a backup is being restored; when that is over, run `receiver replay --missing`"
 _TABLES_MISSING_REASON: Final = (
@@ -69,8 +65,6 @@ _RESUMED_NAME: Final = "resumed"
 _NO_SUCH_DATABASE: Final = 1049
 _ACCESS_DENIED_ERRORS: Final = frozenset({1044, 1045, 1130, TABLE_DENIED})
 """MySQL's errors for no grant on the database, no account, no account for this host, and no grant on a table."""
-
-_log: Final = get_logger("receiver.restore.fence")  # users' filters know this name
 
 
 class Fence:
@@ -91,11 +85,10 @@ class Fence:
         self._halt = halt
         self._has_handler = has_handler
         self._can_pause = has_handler and halt is None
-        # This is None before `resume`, and if the table is missing. The end of a restore replaces the whole object, so
-        # the late answer to an earlier query only changes the old one, and cannot begin the pause again.
+        # This is None before `resume`. The end of a restore replaces the whole object, so the
+        # late answer to an earlier query only changes the old one, and cannot begin the pause again.
         self._state: FenceState | None = None
         self._events_stored = asyncio.Event()
-        self._warned = False
 
     @classmethod
     async def joined(cls, lanes: Lane | LanePool, scope: Mapping[str, str]) -> Fence:
@@ -106,14 +99,7 @@ class Fence:
         view = cls(scope)
         # In this order, because a start raises the fence before it stores its reading.
         resumed = await lanes.read(view._read_last_resume, budget_s=CALL_TIMEOUT_S)
-        try:
-            reading = await lanes.read(view._read, budget_s=CALL_TIMEOUT_S)
-        except NotCommitted as error:
-            if error.errno == NO_SUCH_TABLE and resumed is not None:
-                raise Refusal(_TABLES_MISSING_REASON) from None
-            if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
-                raise
-            return view  # a receiver works without the fence too, and warns of that
+        reading = await lanes.read(view._read, budget_s=CALL_TIMEOUT_S)
         if is_restoring(reading, resumed):
             raise Refusal(_RESTORING_REASON)
         view._state = None if reading is None else FenceState(reading)
@@ -129,19 +115,16 @@ class Fence:
         async def work(transaction: Transaction) -> FenceReading | None:
             await transaction.execute(fence.RESUME, self._scope)
             reading = await self._read(transaction)
-            # If `receiver_state` is usable, leave the reading there. An instance that has noticed the restore, but has
-            # not marked the row as paused yet, learns from it that the restore is over.
-            if await state.find_obstacle(transaction) is None:
-                await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(reading).decode())
-                if self._has_handler:  # the row is missing at the first start, and in a backup from before that
-                    await state.create_turn(transaction, self._scope["consumer_name"])
+            # An instance that has noticed the restore, but has not marked the row as paused yet, learns from this
+            # reading that the restore is over.
+            await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(reading).decode())
+            if self._has_handler:  # the row is missing at the first start, and in a backup from before that
+                await state.create_turn(transaction, self._scope["consumer_name"])
             return reading
 
-        reading = await if_migrated(lanes.run(work, budget_s=CALL_TIMEOUT_S))
-        self._state = None if reading is None else FenceState(reading)
-        if reading is None and not self._warned:
-            self._warned = True
-            _log.warning("no fence", effect=NO_FENCE_EFFECT, todo=NO_FENCE_ADVICE)
+        reading = await lanes.run(work, budget_s=CALL_TIMEOUT_S)
+        assert reading is not None, "RESUME has written the row"
+        self._state = FenceState(reading)
 
     def guard(self, transaction: Transaction) -> None:
         """With `halt`, make the transaction begin by reading the fence, and halt if it is missing, paused or lower.
@@ -307,7 +290,7 @@ class Fence:
         return fence.parse_reading(await transaction.fetch(fence.READ, self._scope))
 
     async def _read_last_resume(self, transaction: Transaction) -> FenceReading | None:
-        if await state.find_obstacle(transaction) is not None:
+        if not await state.is_readable(transaction):  # a dump may not have reached this table yet
             return None
         try:
             return msgspec.json.decode(

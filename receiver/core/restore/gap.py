@@ -13,7 +13,6 @@ from msgspec import UNSET
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.json.values import parse_time
 from receiver.core.restore.exemptions import read_exemptions
-from receiver.core.setup.binding import none_if_unsupported
 from receiver.core.setup.names import read_names
 
 if TYPE_CHECKING:
@@ -85,10 +84,10 @@ def may_be_removed(page: ReplayPage) -> bool:
 async def read_gap(
     client: OrbitClient, lanes: Lane | LanePool, scope: Mapping[str, str], subscription_id: str
 ) -> GapReport | None:
-    """Return the subscription's gap, or None if it has none, or the node is too old to know."""
+    """Return the subscription's gap, or None if it has none."""
     # Asking for a task id that does not exist keeps the page empty.
-    page = await none_if_unsupported(client.list_replay(subscription_id, task_id="0" * 32))
-    if page is None or (gap := page.gap) is UNSET:
+    page = await client.list_replay(subscription_id, task_id="0" * 32)
+    if (gap := page.gap) is UNSET:
         return None
     names = await read_names(lanes, scope, await client.get_subscription(subscription_id))
     listed = stored = 0
@@ -110,5 +109,5 @@ async def end_gap_if_empty(
     gap = await read_gap(client, lanes, scope, subscription_id)
     if gap is None or not gap.is_empty:
         return gap
-    await client.end_gap(subscription_id, gap.number)
+    await client.end_gap(subscription_id, gap.number, fetched=True)
     return None

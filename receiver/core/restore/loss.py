@@ -18,11 +18,9 @@ import msgspec
 
 from orbit.protocol.http.acknowledged import Checkpoint
 from receiver.core.records import event_sql, state
-from receiver.core.records.access import if_migrated
 from receiver.core.restore.deliveries import events_in_orbit, fetch_events, find_retried
 from receiver.core.restore.exemptions import read_exemptions
 from receiver.core.restore.permanent_loss import PermanentLosses
-from receiver.core.setup.binding import none_if_unsupported
 from receiver.core.setup.names import read_names
 
 if TYPE_CHECKING:
@@ -35,10 +33,6 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
 
 CALL_S: Final = 10.0
-
-
-class NodeTooOld(Exception):
-    """Orbit's server is too old to list the acknowledged events."""
 
 
 class _Progress(msgspec.Struct, frozen=True):
@@ -85,11 +79,10 @@ class LossCheck:
         Without `advance`, this only reads. With it, the checkpoint of each complete page is stored, and the call ends
         after the first `recent` page, because the checkpoint cannot move past that yet. A later call compares the rest.
 
-        Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+        Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
         """
         while True:
-            # If `receiver_state` is missing or forbidden, everything is compared.
-            progress = await if_migrated(self._lanes.read(self._load_progress, budget_s=CALL_S)) or _Progress()
+            progress = await self._lanes.read(self._load_progress, budget_s=CALL_S)
             self.went_back = progress.checkpoint.after < self._last_position
             self._last_position = progress.checkpoint.after
             try:
@@ -121,7 +114,7 @@ class LossCheck:
     async def _find_missing_since(self, progress: _Progress, *, advance: bool) -> list[str]:
         checkpoint = progress.checkpoint
         while True:
-            page = await self._fetch_page(checkpoint)
+            page = await self._client.list_acknowledged(self._subscription_id, checkpoint)
             # The page's checkpoint may only be stored if the page continues from the stored one, and moves it forward.
             save = advance and checkpoint == progress.checkpoint and page.checkpoint != checkpoint
             missing, progress = await self._compare_page(progress, page, save=save)
@@ -135,12 +128,6 @@ class LossCheck:
                 self.found_all = not missing and page.next is msgspec.UNSET
                 return missing
             checkpoint = page.next
-
-    async def _fetch_page(self, since: Checkpoint) -> AcknowledgedPage:
-        if page := await none_if_unsupported(self._client.list_acknowledged(self._subscription_id, since)):
-            return page
-        await self._client.get_subscription(self._subscription_id)  # raises if the subscription is what is missing
-        raise NodeTooOld("Orbit's node is too old to list what was acknowledged")
 
     async def _compare_page(
         self, progress: _Progress, page: AcknowledgedPage, *, save: bool

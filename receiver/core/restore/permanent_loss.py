@@ -19,10 +19,8 @@ import msgspec
 
 from orbit.protocol.json.values import parse_time
 from receiver.core.records import state
-from receiver.core.records.access import if_migrated
 from receiver.core.restore.deliveries import fetch_events
 from receiver.core.restore.exemptions import read_exemptions
-from receiver.core.setup.binding import none_if_unsupported
 from receiver.core.setup.names import read_names
 
 if TYPE_CHECKING:
@@ -93,16 +91,14 @@ class PermanentLosses:
         The inbox cannot be compared with Orbit for their events.
         """
         # Asking for a task id that does not exist keeps the page empty.
-        page = await none_if_unsupported(self._client.list_replay(self._subscription_id, task_id="0" * 32))
-        return None if page is None else page.removed_until or None
+        return (await self._client.list_replay(self._subscription_id, task_id="0" * 32)).removed_until or None
 
     async def _compare(self) -> tuple[_LossRecord, list[str], list[str]]:
         """Return the stored record, the lost events that Orbit has deleted, and the lost events that it still has."""
-        record = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_TIMEOUT_S)) or _LossRecord()
-        removed = await none_if_unsupported(self._client.list_removed(self._subscription_id))
+        record = await self._lanes.read(self._load, budget_s=state.CALL_TIMEOUT_S)
+        removed = await self._client.list_removed(self._subscription_id)
         occurred_at_of: dict[str, datetime | None] = {
-            entry.event_id: parse_time(entry.occurred_at, "occurred_at")
-            for entry in (removed.entries if removed else ())
+            entry.event_id: parse_time(entry.occurred_at, "occurred_at") for entry in removed.entries
         }
         acknowledged = set(occurred_at_of)
         # Events that were already recorded as missing get None for their time, so that their age never excuses them
@@ -131,7 +127,7 @@ class PermanentLosses:
         return msgspec.json.decode(await state.read(transaction, self._scope, self._name) or "{}", type=_LossRecord)
 
     async def _save(self, before: _LossRecord, record: _LossRecord) -> None:
-        if record != before and await state.why_unusable(self._lanes) is None:
+        if record != before:
             await self._lanes.run(partial(self._write, before, record), budget_s=state.CALL_TIMEOUT_S)
 
     async def _write(self, before: _LossRecord, record: _LossRecord, transaction: Transaction) -> None:

@@ -30,13 +30,13 @@ from msgspec.structs import replace
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.pool import LanePool
-from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
+from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.protocol.http.replay import READ_MAX, ReplaySource
 from orbit.protocol.json.values import parse_time
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
-from orbit.sdk import DeliveryState, HTTPError
+from orbit.sdk import DeliveryState
 from orbit.sdk.http.waiting import patiently
 from receiver import features
 from receiver.core.handler.call import Handler
@@ -48,7 +48,6 @@ from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import Store
 from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.core.quarantine.rows import Quarantine, QuarantineFull
-from receiver.core.records.state import why_unusable
 from receiver.core.restore.adoption import ADOPTED_SOURCES, RETRY_FOR_S, Adoption
 from receiver.core.restore.deliveries import filter_by_state, find_retried
 from receiver.core.restore.exemptions import read_exemptions
@@ -105,10 +104,6 @@ class ReplayCounts:
 class _ListedEvent(NamedTuple):
     entry: ReplayEntry
     event: Event
-
-
-class ReplayRefused(Exception):
-    """A replay cannot go on. The message says why."""
 
 
 class ReplayHandler(Handler):
@@ -181,7 +176,7 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
 class Replay:
     """Replays events of one subscription. A refused event goes into the quarantine, and the replay goes on.
 
-    The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    The methods raise OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
 
     def __init__(
@@ -209,15 +204,7 @@ class Replay:
 
     async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
         list_replay = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
-        try:
-            page = await patiently(list_replay, RETRY_FOR_S)
-        except HTTPError as error:
-            if selection.source is ReplaySource.GAP and error.code == ErrorCode.INVALID_ARGUMENT:
-                raise ReplayRefused("the node at ORBIT_URL is too old for --gap; upgrade it, or use --since") from None
-            if error.code != ErrorCode.NOT_FOUND:
-                raise
-            await self._client.get_subscription(self._subscription_id)  # raises if that is what does not exist
-            raise ReplayRefused("the node at ORBIT_URL is too old for a replay; upgrade it") from None
+        page = await patiently(list_replay, RETRY_FOR_S)
         if page.removed_until is not UNSET:
             self.counts.removed_until = parse_time(page.removed_until, "removed_until")
         return page
@@ -231,18 +218,6 @@ class Replay:
         progress: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
-        if (
-            not dry_run
-            and selection.source is ReplaySource.EARLIER
-            and await why_unusable(self._side_lanes) is not None
-        ):
-            # `receiver prune --tasks` records in `receiver_state` how far it has deleted. It spares events that Orbit
-            # can still deliver, but earlier events have no delivery, so it may delete them while Orbit still has them.
-            # Without that record, the next replay would store them again.
-            raise ReplayRefused(
-                "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
-                " the account use it. `receiver replay --missing` works without it"
-            )
         prefetched: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
 
         async def fetch() -> None:
@@ -305,9 +280,7 @@ class Replay:
         if dry_run or source not in ADOPTED_SOURCES:
             return missing
         delivery_ids = await self.adoption.adopt(owed)
-        await self.adoption.acknowledge(
-            [entry.event_id for entry in owed if entry.event_id in exemptions.stored], source
-        )
+        await self.adoption.acknowledge([entry.event_id for entry in owed if entry.event_id in exemptions.stored])
         return [replace(entry, delivery_id=delivery_ids.get(entry.event_id, entry.delivery_id)) for entry in missing]
 
     async def _fetch_texts(self, entries: list[ReplayEntry]) -> list[str | None]:
@@ -349,7 +322,7 @@ class Replay:
             while remaining:
                 remaining = await self._store_events(remaining)
         if source is not ReplaySource.ACKNOWLEDGED:
-            await self.adoption.acknowledge([listed.entry.event_id for listed in events], source)
+            await self.adoption.acknowledge([listed.entry.event_id for listed in events])
 
     async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
         if source is ReplaySource.ACKNOWLEDGED:

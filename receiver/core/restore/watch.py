@@ -11,13 +11,10 @@ from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from orbit.sdk import OrbitError
-from receiver.core.records import state
-from receiver.core.restore.loss import NodeTooOld
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from orbit.mysql.pool import LanePool
     from receiver.core.restore.loss import LossCheck
 
 EVERY_S: Final = 10.0
@@ -51,7 +48,6 @@ class LossWatch:
     def __init__(
         self,
         check: LossCheck,
-        lanes: LanePool,
         repair: Callable[[Callable[[], object]], Awaitable[object]] | None,
         before: Callable[[], Awaitable[object]] | None = None,
         *,
@@ -64,11 +60,9 @@ class LossWatch:
         self.every_s = EMBEDDED_EVERY_S if embedded else EVERY_S
         self._before = before
         self._check = check
-        self._lanes = lanes
         self._repair = repair
         self._first_check_done = asyncio.Event()
         self._may_start = asyncio.Event()
-        self._has_state_table = False
         self._task: asyncio.Task[None] | None = None
         self._repair_attempts = 0
         self._retry_at = 0.0
@@ -100,8 +94,6 @@ class LossWatch:
             try:
                 await self._run_round()
                 logged_error_type = None
-            except NodeTooOld:
-                pass  # the receiver has logged this at its start, and the node may be upgraded later
             except Exception as error:  # noqa: BLE001 - deliveries must go on, and the next round repeats everything
                 reason = str(error) if isinstance(error, DatabaseError | OrbitError) else type(error).__name__
                 if type(error) is not logged_error_type:
@@ -115,10 +107,6 @@ class LossWatch:
     async def _run_round(self) -> None:
         if self._before is not None:
             await self._before()
-        # The check keeps its progress in the table `receiver_state`, and cannot run without it.
-        if not self._has_state_table and await state.why_unusable(self._lanes) is not None:
-            return  # the receiver has logged this at its start
-        self._has_state_table = True
         await self._compare()
         self._first_check_done.set()
         clock = asyncio.get_running_loop().time

@@ -49,7 +49,7 @@ class Dependencies:
         # order cannot miss a key that moves meanwhile.
         needed = await self._keys_named_by_new_rows(wanted, self._queue_id)
         needed |= await self._keys_named_by_new_rows(wanted, NO_QUEUE)
-        members = await self._rows.fetch_if_migrated(holds.MEMBERS_OF_AFTER, ids=sorted(wanted))
+        members = await self._rows.fetch(holds.MEMBERS_OF_AFTER, ids=sorted(wanted))
         needed.update(key for (key,) in members)
         needed.update(await holds.keys_with_receipts(self._rows, wanted))
         return needed
@@ -65,7 +65,7 @@ class Dependencies:
     async def _keys_named_by_new_rows(self, wanted: set[str], queue_id: str) -> set[str]:
         """Return the wanted keys that occur in the `after=` of a blocked outbox row that has no join yet."""
         named_keys: set[str] = set()
-        fetch = partial(self._rows.fetch_if_migrated, holds.AFTER_KEYS_PAGE, queue_id=queue_id)
+        fetch = partial(self._rows.fetch, holds.AFTER_KEYS_PAGE, queue_id=queue_id)
         # This `after` is part of the cursor, and unrelated to the option `after=`.
         async for rows in keyset_pages(fetch, at=None, after=""):
             for _due_at, _key, after_json in rows:
@@ -79,7 +79,7 @@ class Dependencies:
         Those that have blocked a task for the longest time come first, because Orbit would delete them first.
         """
         keys: dict[str, None] = {}  # an ordered set
-        fetch = partial(self._rows.fetch_if_migrated, holds.HELD_BY_FAILURE, most=most)
+        fetch = partial(self._rows.fetch, holds.HELD_BY_FAILURE, most=most)
         # If a join's id is used again, its counter `run` goes up, and only the members of that run count.
         async for held_joins in keyset_pages(fetch, at=None, after=""):
             for _changed_at, join_id, run in held_joins:

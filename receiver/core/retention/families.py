@@ -34,7 +34,7 @@ async def remove_orphaned_families(
     Pruning goes on without the privilege, because an account may be older than these rows.
     """
     names = families.name_range(rows.scope["consumer_name"])
-    fetch = partial(rows.fetch_if_migrated, families.PAGE, before=names["before"], most=BATCH_SIZE)
+    fetch = partial(rows.fetch, families.PAGE, before=names["before"], most=BATCH_SIZE)
     async for page in keyset_pages(fetch, after=names["after"]):
         highest = {name: Standing.parse(value) for name, value in page}
         event_ids = [result.event_id for result in highest.values()]

@@ -19,7 +19,6 @@ from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.deliveries import events_in_orbit, list_deliveries_in_state
-from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -78,14 +77,13 @@ async def read_horizon(client: OrbitClient) -> Horizon:
 
 
 async def find_in_orbit(client: OrbitClient, event_ids: Sequence[str]) -> set[str]:
-    """Return those of the events that Orbit has for any of the client's subscriptions, or all if it is too old to say.
+    """Return those of the events that Orbit has for any of the client's subscriptions.
 
     Raises OrbitError. Safe to cancel.
     """
     in_orbit: set[str] = set()
     for subscription in (await client.list_subscriptions()).subscriptions:
-        found = await none_if_unsupported(events_in_orbit(client, subscription.subscription_id, event_ids))
-        in_orbit.update(event_ids if found is None else found)
+        in_orbit |= await events_in_orbit(client, subscription.subscription_id, event_ids)
     return in_orbit
 
 

@@ -27,7 +27,6 @@ from receiver.core.records import event_sql, quarantine, state
 from receiver.core.records.access import RowReader, retry_transient
 from receiver.core.records.body import BodyState, classify_body, without_result
 from receiver.core.records.quarantine import QuarantineState
-from receiver.core.records.queries import SIZES
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.fence import Fence
 from receiver.core.retention.dependencies import Dependencies
@@ -91,7 +90,6 @@ class Pruner:
     ) -> None:
         self._lane = Lane(dsn, _TIMES, name="receiver-prune")
         self._state_lane = Lane(state_dsn or dsn, _TIMES, name="receiver-prune-state")
-        self._has_state = False
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._fence = Fence(self._scope)
         self._rows = RowReader(self._lane, self._scope, _TIMES.statement_s, _TRIES)
@@ -101,7 +99,6 @@ class Pruner:
         ]
         self._dependencies = Dependencies(self._state_lane, queue_id)
         self._progress = progress
-        self._has_quarantine = False  # an older receiver has no table for refused events
 
     async def __aenter__(self) -> Self:
         return self
@@ -181,8 +178,6 @@ class Pruner:
         others are left for `prune_tasks`.
         """
         await self._prepare_deletion(dry_run=dry_run)
-        if not self._has_quarantine:
-            return
         for rows in self._rows_of_each_name:
             # The account that deletes need not be able to read receipts.
             usual_rows = RowReader(self._state_lane, rows.scope, _TIMES.statement_s, _TRIES)
@@ -198,19 +193,16 @@ class Pruner:
                         yield await self._run_locked(work, dry_run=False)
 
     async def _prepare_deletion(self, *, dry_run: bool) -> None:
-        # Pruning also works without these two tables.
-        self._has_quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
-        self._has_state = await retry_transient(partial(state.why_unusable, self._state_lane), _TRIES) is None
         if not dry_run:
             self._fence = await retry_transient(partial(Fence.joined, self._state_lane, self._scope), _TRIES)
 
     async def _remove_tasks(
         self, scope: Mapping[str, str], event_ids: list[str], before: datetime, tx: Transaction, *, dry_run: bool
     ) -> PruneCounts:
-        removal, newest, *_ = await lock_removable(tx, scope, event_ids, before, has_quarantine=self._has_quarantine)
+        removal, newest, *_ = await lock_removable(tx, scope, event_ids, before)
         if not dry_run:
             await self._record_pruned_until(newest)
-            await delete_rows(tx, scope, removal, has_quarantine=self._has_quarantine)
+            await delete_rows(tx, scope, removal)
             await self._state_lane.read(self._fence.check, budget_s=_TIMES.statement_s)
         return PruneCounts(events=len(removal.events), saved_bytes=0, views=len(removal.views))
 
@@ -239,7 +231,7 @@ class Pruner:
 
         Otherwise, the check for lost events would take the deleted ones for lost, and have them fetched from Orbit.
         """
-        if newest is not None and self._has_state:
+        if newest is not None:
             note = partial(state.advance_pruned_until, scope=self._scope, until=newest)
             await self._state_lane.run(note, budget_s=_TIMES.statement_s)
 
@@ -251,7 +243,7 @@ class Pruner:
             sizes = {event_id: size for event_id, size in page if size is not None and event_id not in without}
             if whole_tasks:
                 # Use sizes that include the view. It is deleted too, and has the result even if the event was stripped.
-                events = await describe_events(rows, list(sizes), has_quarantine=self._has_quarantine)
+                events = await describe_events(rows, list(sizes))
                 sizes |= {event.event_id: event.size for event in events}
                 for event in await self._dependencies.needed_events(events):
                     del sizes[event.event_id]

@@ -159,7 +159,7 @@ class Sweep(Cleanup):
         So a task that has failed or needed a review is deleted with its retry, although it would not be due by itself.
         """
         events_by_task: dict[str, list[tasks.EventInfo]] = defaultdict(list)
-        while events := await tasks.describe_events(rows, event_ids, has_quarantine=True):
+        while events := await tasks.describe_events(rows, event_ids):
             for event in events:
                 events_by_task[event.task_id].append(event)
             event_ids = []
@@ -201,7 +201,7 @@ class Sweep(Cleanup):
         tx: Transaction,
     ) -> tuple[int, set[str]]:
         """Delete one batch in `tx`. Return the number of deleted views, and the ids of the tasks that stay."""
-        locked = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
+        locked = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished)
         # The outbox rows are deleted in the same transaction as the views. `receiver outbox resubmit` would take a row
         # without a view for a task that has not run, and submit it again.
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
@@ -210,7 +210,7 @@ class Sweep(Cleanup):
         not_removable = with_view.difference(locked.removal.views) | outbox_rows.busy
         staying = with_their_retries(not_removable, task_ids, retry_of)
         removal = locked.without(staying)
-        await tasks.delete_rows(tx, scope, removal, has_quarantine=True)
+        await tasks.delete_rows(tx, scope, removal)
         await outbox.delete(tx, [row for row in outbox_rows.locked if row.task_id not in staying])
         return len(removal.views), staying
 

@@ -73,7 +73,7 @@ class LockedRemoval(NamedTuple):
         )
 
 
-async def describe_events(rows: RowReader, event_ids: list[str], *, has_quarantine: bool) -> list[EventInfo]:
+async def describe_events(rows: RowReader, event_ids: list[str]) -> list[EventInfo]:
     """Describe those of these events that are stored. Raises NotCommitted. Safe to cancel."""
     events = [
         EventInfo(event_id, task_id.decode(errors="replace"), *rest)
@@ -81,8 +81,7 @@ async def describe_events(rows: RowReader, event_ids: list[str], *, has_quaranti
     ]
     # A view's size counts for its last event.
     related_sizes = await rows.fetch(view_sql.SIZES, task_ids=[event.task_id for event in events])
-    if has_quarantine:
-        related_sizes += await rows.fetch(quarantine.SIZES_BY_EVENT, event_ids=event_ids)
+    related_sizes += await rows.fetch(quarantine.SIZES_BY_EVENT, event_ids=event_ids)
     related_bytes: Counter[str] = Counter()
     for event_id, size in related_sizes:
         related_bytes[event_id] += size or 0
@@ -90,14 +89,14 @@ async def describe_events(rows: RowReader, event_ids: list[str], *, has_quaranti
 
 
 async def lock_removable(
-    tx: Transaction, scope: Mapping[str, str], event_ids: list[str], before: datetime, *, has_quarantine: bool
+    tx: Transaction, scope: Mapping[str, str], event_ids: list[str], before: datetime
 ) -> LockedRemoval:
     """Lock these events and their views, and find those of tasks that have not changed since `before`.
 
     A task stays while the quarantine has an open entry about it, because an operator must compare the refused event
     with the stored ones. It also stays until the next pass if another transaction has locked its rows.
     """
-    refused = await tx.fetch(quarantine.OPEN_IDS, scope) if has_quarantine else []
+    refused = await tx.fetch(quarantine.OPEN_IDS, scope)
     contested: set[str | None] = set()  # the ids of both events and tasks
     for row in refused:
         entry = quarantine.QuarantinedIds(*row)
@@ -125,7 +124,7 @@ async def lock_removable(
     return LockedRemoval(removal, newest, keys_of_views, {event.event_id: event.task_id for event in events})
 
 
-async def delete_rows(tx: Transaction, scope: Mapping[str, str], removal: Removal, *, has_quarantine: bool) -> None:
+async def delete_rows(tx: Transaction, scope: Mapping[str, str], removal: Removal) -> None:
     """Delete what `lock_removable` has found.
 
     If a refused event was stored later, its row in the quarantine is deleted too. Otherwise, that row would seem to be
@@ -135,7 +134,6 @@ async def delete_rows(tx: Transaction, scope: Mapping[str, str], removal: Remova
         await tx.execute(view_sql.SET_COUNT, {**scope, "task_id": task_id, "applied_events": count})
     if removal.events:
         await tx.execute(event_sql.REMOVE, {**scope, "event_ids": removal.events})
-        if has_quarantine:
-            await tx.execute(quarantine.REMOVE_FOR_EVENTS, {**scope, "ids": removal.events})
+        await tx.execute(quarantine.REMOVE_FOR_EVENTS, {**scope, "ids": removal.events})
     if removal.views:
         await tx.together(*((view_sql.REMOVE, {**scope, "task_id": task_id}) for task_id in removal.views))

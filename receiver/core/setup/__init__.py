@@ -7,12 +7,13 @@ names          remembers the receiver's earlier names
 last_handler   remembers its handler, to find one that runs under two names or was left out
 senders        decides which receivers may submit the outbox's tasks
 tables         checks the tables' version and the account's privileges, at the start of every command
+node           checks the version of Orbit's node
 startup        checks the server's settings and the tables' structure
 time_zone      refuses a handler whose time zone would be a guess
 probe          tests that the database can store and commit events
 admission      repeats the checks whose answers can change while a receiver runs
 connections    warns if the account's connection limit is too low
-patches        warns if a library lacks what one of our patches replaces
+patches        warns or refuses if a library lacks what one of our patches replaces
 advice         says how to fix each problem (no I/O)
 misspelt       finds the settings and options that have no effect
 spelling       recognises misspelt settings and options (no I/O)

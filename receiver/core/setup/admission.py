@@ -23,10 +23,11 @@ import msgspec
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.core.inbox.outcome import InvalidEvent
-from receiver.core.records import locks, state
+from receiver.core.records import state
 from receiver.core.records.state import SHARED_OWNER
 from receiver.core.setup import names
 from receiver.core.setup.binding import HANDLER_NOTE, identify_database
+from receiver.core.setup.patches import require_write_guards
 from receiver.core.setup.time_zone import check_time_zone
 
 if TYPE_CHECKING:
@@ -68,8 +69,7 @@ class Admission:
         self._settings = settings
         self._require_fence = require_fence
         self._check_server = check_server
-        self._has_state = False
-        """Whether the table `receiver_state` can be used."""
+        self._reads_notes = False
         self._binding: Binding | None = None
         self._requested: set[str | None] = set()
         self.earlier_names: Sequence[str] = ()
@@ -83,13 +83,17 @@ class Admission:
         }
 
     async def prepare(self, lane: Lane, subscription: Subscription | None, binding: Binding | None) -> None:
-        """Read what does not change without a restart. Raises NotCommitted and DatabaseRefused. Safe to cancel."""
+        """Read what does not change without a restart. Safe to cancel.
+
+        Raises NotCommitted, DatabaseRefused and StartRefused.
+        """
+        if self._settings.handler is not None:
+            require_write_guards()
         await check_time_zone(lane, self._settings.handler)
         self._binding = binding
-        self._has_state = await state.why_unusable(lane) is None
-        if self._settings.handler is not None and not self._has_state:
-            raise Refusal(locks.NEEDS_TABLE)
-        self.earlier_names = (await names.read_names(lane, self._settings.scope, subscription)).others
+        if not self._settings.inbox_only:
+            self._reads_notes = True
+            self.earlier_names = (await names.read_names(lane, self._settings.scope, subscription)).others
 
     async def admit_connection(self, transaction: Transaction) -> None:
         """Raise Refusal if the DSN now leads to another database. A lane can reconnect without a noticeable outage.
@@ -152,7 +156,7 @@ class Admission:
             "queue_id": self._settings.scope["queue_id"],
             "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, self._names_note],
         }
-        return [(state.OF_OWNERS, parameters)] if self._has_state else []
+        return [(state.OF_OWNERS, parameters)] if self._reads_notes else []
 
     def _judge_notes(self, answers: Sequence[Answer]) -> datetime | None:
         """Return the time up to which `receiver prune --tasks` has removed events, or None. Raises Refusal."""

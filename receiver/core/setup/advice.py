@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime import advice
-from orbit.sdk import HTTPError, TransportError
+from orbit.sdk import HTTPError, NodeTooOld, TransportError
 from receiver.core.records.schema import metadata
 
 if TYPE_CHECKING:
@@ -36,6 +36,8 @@ def for_problem(problem: Problem) -> str:
 
 
 def for_subscription(error: Exception) -> str:
+    if isinstance(error, NodeTooOld):
+        return "do what the message says, and then start the receiver"
     # An embedded Orbit's node is a child process. So the advice below, about an operator, a credential or a URL, would
     # not apply.
     if advice.embedded and isinstance(error, HTTPError | TransportError):

@@ -26,12 +26,11 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.core.records import state
-from receiver.core.records.access import if_migrated, retry_transient
+from receiver.core.records.access import retry_transient
 from receiver.core.setup import names, senders
-from receiver.core.setup.startup import MIGRATE_ADVICE
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Mapping
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -47,8 +46,6 @@ SET_HANDLER_ADVICE: Final = (
     "set RECEIVER_HANDLER=module:function, also if your program passes the handler to a Receiver. With Django, use"
     " manage.py, or set DJANGO_SETTINGS_MODULE. Only if you have removed the handler for good, run: receiver bind"
 )
-NODE_CANNOT_BIND: Final = "this version of Orbit cannot bind subscriptions"
-NO_BINDING_EFFECT: Final = "a wrong name or database, or one that went back, can go unnoticed"
 
 # With the port, because servers that were copied from one data directory share their UUID.
 _LOCATION: Final = Statement("SELECT LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)")
@@ -73,13 +70,13 @@ class BindingRefused(Exception):
 class DatabaseIdentity(NamedTuple):
     """The identity of a receiver's database, and whether it has recorded that the receiver uses a handler.
 
-    `unusable` is the reason why `receiver_state` cannot be used, or None.
+    Without `has_state`, the account cannot read `receiver_state`, so only the location is known.
     """
 
     location: str
     database_id: str | None = None
     handler: bool = False
-    unusable: str | None = None
+    has_state: bool = True
     embedded: bool = False
 
     def matches(self, bound: Binding) -> bool:
@@ -94,7 +91,7 @@ def find_mismatch(
         reason = f"the subscription is bound to the receiver {bound.name}, but RECEIVER_NAME is {name}"
         return BindingRefused(reason, REBIND_ADVICE)
     if bound is not None and not database.matches(bound):
-        unknown = "" if database.unusable is None else f", which cannot identify itself: {database.unusable}"
+        unknown = "" if database.has_state else ", which cannot identify itself without receiver_state"
         reason = f"the subscription is bound to another database than the one in ORBIT_RECEIVER_DSN{unknown}"
         return BindingRefused(reason, REBIND_ADVICE)
     if not handler and (database.handler or (bound is not None and bound.handler)):
@@ -107,8 +104,8 @@ def find_mismatch(
 
 async def identify_database(transaction: Transaction, scope: Mapping[str, str]) -> DatabaseIdentity:
     ((location,),) = await transaction.fetch(_LOCATION)
-    if unusable := await state.find_obstacle(transaction):
-        return DatabaseIdentity(location, unusable=unusable)
+    if not await state.is_readable(transaction):
+        return DatabaseIdentity(location, has_state=False)
     database_id = await state.read(transaction, scope, state.DATABASE_ID)
     handler = await state.read(transaction, scope, HANDLER_NOTE) == "true"
     return DatabaseIdentity(
@@ -131,7 +128,8 @@ async def check_binding(
     bound = None if client is None else _binding_of(await client.get_subscription(settings.subscription_id))
     database = await read_database_identity(lane, settings)
     _require_match(bound, database, settings)
-    await _require_own_name(lane, settings)
+    if not settings.inbox_only:
+        await _require_own_name(lane, settings)
     return database
 
 
@@ -140,15 +138,12 @@ async def bind(
 ) -> Binding | None:
     """Check as `check_binding` does, and bind the subscription if it is not bound yet.
 
-    Return the binding that the database must match from now on. If `receiver_state` cannot be used, this only compares
-    the existing binding, with a warning.
+    Return the binding that the database must match from now on. With only the two tables of `schema.sql`, this only
+    compares the existing binding.
     """
     bound, database = _binding_of(subscription), await read_database_identity(lane, settings)
     _require_match(bound, database, settings)
-    if database.unusable is not None:
-        _log.warning(
-            "no binding", reason=database.unusable, effect=NO_BINDING_EFFECT, todo=f"{MIGRATE_ADVICE}, and restart"
-        )
+    if settings.inbox_only:
         return bound
     await _require_own_name(lane, settings)
     handler, database_id = settings.handler is not None, database.database_id
@@ -162,29 +157,20 @@ async def bind(
     request = _bind_request(settings, database_id, database.location)
     try:
         # Also for an unchanged binding, because Orbit then adds the history of the receiver's closed subscriptions.
-        after = await none_if_unsupported(client.bind_subscription(settings.subscription_id, request))
+        after = await client.bind_subscription(settings.subscription_id, request)
     except HTTPError as error:
         if not error.temporary or request.binding() != bound:
             raise
         after = subscription  # `replay --missing` also works while Orbit's database only answers reads
     # Orbit answers with the binding that it now has, which is another receiver's if that was quicker.
     _require_match(_binding_of(after), database._replace(database_id=database_id), settings)
-    if after is None:
-        _log.warning("no binding", reason=NODE_CANNOT_BIND, effect=NO_BINDING_EFFECT, todo="upgrade Orbit")
-    await _store_names(lane, settings, after or subscription)
+    await _store_names(lane, settings, after)
     return request.binding()
 
 
-async def rebind(
-    client: OrbitClient, lane: Lane, settings: ConsumeSettings, before: Subscription
-) -> Subscription | None:
-    """Replace the subscription's binding with these settings, and return the changed subscription.
-
-    If Orbit is too old to have bindings, only update the records in the database, and return None.
-    """
+async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> Binding:
+    """Replace the subscription's binding with these settings, and return the new one."""
     database = await read_database_identity(lane, settings)
-    if database.unusable is not None:
-        raise BindingRefused(database.unusable, MIGRATE_ADVICE)
     await _require_own_name(lane, settings)
     register = partial(
         senders.register, client, lane, settings, partial(_commit_when_unlocked, lane), is_new=not database.database_id
@@ -192,30 +178,22 @@ async def rebind(
     await register()  # without force, because Orbit may still refuse the command
     database_id = database.database_id or await _store_identity(lane, settings, new_id(), handler=None)
     request = _bind_request(settings, database_id, database.location)
-    after = await none_if_unsupported(client.rebind_subscription(settings.subscription_id, request))
+    after = await client.rebind_subscription(settings.subscription_id, request)
     # Only record whether there is a handler now that Orbit has not refused. Otherwise, a user whose credential may not
     # rebind could still make the database forget its handler.
     await _store_identity(lane, settings, database_id, handler=request.handler)
     await register(force=True)
-    old_binding = _binding_of(before)
-    # Orbit adds the old name to the subscription's earlier names, but a node of release 0.2.0 does not. So it is added
-    # here, if a handler has processed results under it.
-    extra_names = (
-        [old_binding.name] if old_binding and old_binding.handler and old_binding.name != settings.consumer_name else []
-    )
-    await _store_names(lane, settings, after or before, extra_names)
-    return after
+    await _store_names(lane, settings, after)
+    return request.binding()
 
 
-async def _store_names(
-    lane: Lane, settings: ConsumeSettings, subscription: Subscription, also: Sequence[str] = ()
-) -> None:
+async def _store_names(lane: Lane, settings: ConsumeSettings, subscription: Subscription) -> None:
     """Store the receiver's earlier names, and move their quarantined events to the current name.
 
     Instances that still run under an earlier name pause once it is stored.
     """
     queue_id = settings.scope["queue_id"]
-    all_names = await names.read_names(lane, settings.scope, subscription, also)
+    all_names = await names.read_names(lane, settings.scope, subscription)
     if all_names.earlier:
         recorded = await names.read_recorded_names(lane, queue_id)
         if all_names != recorded.get(settings.subscription_id):
@@ -224,7 +202,7 @@ async def _store_names(
             )
             await _commit(lane, work)
     if all_names.others:
-        await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names)))
+        await _commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names))
 
 
 async def _commit(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:
@@ -297,5 +275,5 @@ def _bind_request(settings: ConsumeSettings, database_id: str, location: str) ->
     )
 
 
-def _binding_of(subscription: Subscription | None) -> Binding | None:
-    return None if subscription is None or subscription.binding is UNSET else subscription.binding
+def _binding_of(subscription: Subscription) -> Binding | None:
+    return None if subscription.binding is UNSET else subscription.binding

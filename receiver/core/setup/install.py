@@ -28,7 +28,7 @@ class InstallRefused(Exception):
 
 
 class AlreadyInstalled(InstallRefused):
-    """The database already has the tables, perhaps those of an older version."""
+    """The database already has the tables, perhaps those of an earlier version."""
 
 
 async def init(dsn: DSN) -> int:

@@ -22,7 +22,7 @@ from orbit.sdk.usercode.named import is_named
 from receiver.core.handler.mistake_rows import write_mistakes
 from receiver.core.handler.mistakes import Mistake, MistakeKind
 from receiver.core.records import state
-from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.access import RowReader
 from receiver.core.setup.names import read_names
 from receiver.core.setup.subscribe import list_closed_receivers
 
@@ -56,7 +56,7 @@ async def record_configured_handler(
     # last start had none.
     must_compare = name and (previous_name is None or await _read_value(lane, settings, _TAKEN_OVER_KEY))
     has_changed = (previous_name or "") != name
-    if not (must_compare or has_changed) or await state.why_unusable(lane) is not None:
+    if not (must_compare or has_changed):
         return
 
     async def work(transaction: Transaction) -> None:
@@ -93,7 +93,7 @@ async def read_configured_handler(lane: Lane, settings: Settings) -> str | None:
 
 
 async def _read_value(lane: Lane, settings: Settings, key: str) -> str | None:
-    return await if_migrated(lane.read(lambda tx: state.read(tx, settings.scope, key), budget_s=state.CALL_TIMEOUT_S))
+    return await lane.read(lambda tx: state.read(tx, settings.scope, key), budget_s=state.CALL_TIMEOUT_S)
 
 
 async def find_receivers_with_same_handler(
@@ -109,7 +109,7 @@ async def _read_other_handlers(lane: Lane, settings: Settings, earlier_names: Se
     """Return the `handler_name` of each other receiver of this queue and database, the newest first."""
     names = [settings.consumer_name, *earlier_names]
     rows = RowReader(lane, settings.scope, state.CALL_TIMEOUT_S)
-    return dict(await rows.fetch_if_migrated(state.OF_OTHER_RECEIVERS, name=_HANDLER_KEY, names=names))
+    return dict(await rows.fetch(state.OF_OTHER_RECEIVERS, name=_HANDLER_KEY, names=names))
 
 
 async def record_same_handler(

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from receiver.core.records import quarantine, state
+from receiver.core.records import quarantine, retries, state
 from receiver.core.records.access import RowReader
 
 if TYPE_CHECKING:
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Parameter
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import Subscription
 
@@ -54,7 +55,7 @@ async def read_names(
 ) -> ReceiverNames:
     """Return a receiver's current name, and its earlier names from all sources. Raises NotCommitted.
 
-    `also` are earlier names that neither Orbit nor the database has yet, as during a rename.
+    `also` are further earlier names, for a caller that has no single subscription.
     """
     name, earlier = scope["consumer_name"], set(also)
     if subscription is not None:
@@ -69,7 +70,7 @@ async def read_names(
 async def read_other_receivers(lane: Lane | LanePool, scope: Mapping[str, str]) -> list[str]:
     """Name the other receivers that have started on this database, but no earlier names. Raises NotCommitted."""
     own_queue_id = scope["queue_id"]
-    rows = await RowReader(lane, scope, state.CALL_TIMEOUT_S).fetch_if_migrated(state.ALL_RECEIVERS)
+    rows = await RowReader(lane, scope, state.CALL_TIMEOUT_S).fetch(state.ALL_RECEIVERS)
     if not (others := [row for row in rows if tuple(row) != (scope["consumer_name"], own_queue_id)]):
         return []
     earlier = {name for names in (await read_recorded_names(lane, own_queue_id)).values() for name in names.others}
@@ -91,6 +92,5 @@ async def take_over_refused(transaction: Transaction, queue_id: str, names: Rece
     Orbit now delivers such events to the receiver with the current name, so their entries must follow. An entry stays
     under the old name if a later try has stored its event after all.
     """
-    await transaction.execute(
-        quarantine.TAKE_OVER, {"name": names.current, "others": names.others, "queue_id": queue_id}
-    )
+    parameters: dict[str, Parameter] = {"name": names.current, "others": names.others, "queue_id": queue_id}
+    await transaction.together((quarantine.TAKE_OVER, parameters), (retries.TAKE_OVER, parameters))

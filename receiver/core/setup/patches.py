@@ -17,17 +17,24 @@ from typing import Final, NamedTuple
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.compiled import read_code_objects
+from receiver.core.setup import StartRefused
+
+_ADVICE: Final = "upgrade result-inbox, or undo the upgrade, setting or plugin that has changed this library"
 
 _log: Final = get_logger("receiver.setup.patches")  # users' filters know this name
 
 
 class Patch(NamedTuple):
-    """A `target` is `module:name`. It is only checked if the process has loaded `owner`, a module or a name in one."""
+    """A `target` is `module:name`. It is only checked if the process has loaded `owner`, a module or a name in one.
+
+    Without a patch that `guards_writes`, a handler's rows could be lost or doubled, and nothing would fail.
+    """
 
     owner: str
     target: str
     is_found: Callable[[str], bool]
     effect: str
+    guards_writes: bool = False
 
 
 def _exists(target: str) -> bool:
@@ -102,46 +109,56 @@ PATCHES: Final = (
         "django.db.backends.utils:_execute_with_wrappers",
         _is_used,
         "a handler's writes through another connection of Django are not detected",
+        guards_writes=True,
     ),
     Patch(
         "django.db",
         "django.utils.connection:_connections",
         _is_used,
         "Django's ORM cannot use a handler's transaction",
+        guards_writes=True,
     ),
     Patch(
         "sqlalchemy.orm",
         "sqlalchemy.orm.session:_connection_for_bind",
         _is_used,
         "a session cannot use the transaction of once",
+        guards_writes=True,
     ),
     Patch(
         "warnings",
         "warnings:_warn_unawaited_coroutine",
         _exists,
         "a handler's missing await is not detected",
+        guards_writes=True,
     ),
 )
 
 
 def check_patches() -> None:
     """Log a warning for each patch that would miss. It is no error, because the application may never need it."""
+    for patch in filter(_misses, PATCHES):
+        report_missed(patch)
+
+
+def require_write_guards() -> None:
+    """Raise StartRefused if a patch misses that guards a handler's writes."""
     for patch in PATCHES:
-        if patch.owner.partition(":")[0] not in sys.modules or not _exists(patch.owner):
-            continue
-        try:
-            if not patch.is_found(patch.target):
-                report_missed(patch)
-        except Exception as error:  # noqa: BLE001 - a custom loader can raise anything, which must not stop a start
-            _log.warning("patch not checked", target=patch.target, reason=class_name(error))
+        if patch.guards_writes and _misses(patch):
+            raise StartRefused(f"a library lacks {patch.target}, so {patch.effect}; {_ADVICE}")
+
+
+def _misses(patch: Patch) -> bool:
+    if patch.owner.partition(":")[0] not in sys.modules or not _exists(patch.owner):
+        return False
+    try:
+        return not patch.is_found(patch.target)
+    except Exception as error:  # noqa: BLE001 - a custom loader can raise anything, which says nothing of the library
+        _log.warning("patch not checked", target=patch.target, reason=class_name(error))
+        return False
 
 
 @cache
 def report_missed(patch: Patch) -> None:
     """Log the warning, once in each process."""
-    _log.warning(
-        "patch misses its target",
-        target=patch.target,
-        effect=patch.effect,
-        todo="upgrade result-inbox, or undo the upgrade, setting or plugin that has changed this library",
-    )
+    _log.warning("patch misses its target", target=patch.target, effect=patch.effect, todo=_ADVICE)

@@ -16,7 +16,6 @@ import msgspec
 
 from orbit.protocol.http.permissions import Permission
 from receiver.core.records import state
-from receiver.core.records.access import if_migrated
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -95,7 +94,7 @@ async def _replace_if_unchanged(
 
 async def _read(lane: Lane | LanePool, settings: Settings, budget_s: float = state.CALL_TIMEOUT_S) -> _Senders:
     read = partial(state.read, scope=_scope(settings), name=_NOTE)
-    return _decode(await if_migrated(lane.read(read, budget_s=budget_s)))
+    return _decode(await lane.read(read, budget_s=budget_s))
 
 
 def _decode(text: str | None) -> _Senders:

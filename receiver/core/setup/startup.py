@@ -19,7 +19,7 @@ from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.core.records.privileges import breaking_differences
-from receiver.core.records.schema import SHAPES, receiver_quarantine
+from receiver.core.records.schema import SHAPES, receiver_fence, receiver_quarantine, receiver_state, shapes_of
 from receiver.core.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 INIT_ADVICE: Final = "run: receiver init"
-MIGRATE_ADVICE: Final = "run: receiver migrate"
 
 USE_INNODB: Final = "if your function writes to them, run: ALTER TABLE ... ENGINE = InnoDB"
 
@@ -44,6 +43,8 @@ _NO_ROLLBACK: Final = Statement(
 _DEFAULT_UTF8MB3: Final = frozenset({"collation_connection=utf8mb3_general_ci", "collation_connection=utf8_general_ci"})
 """Django before 5.2 connects like this by default, and utf8mb4 has all its characters. Older servers call it utf8."""
 _UNKNOWN_ZONE: Final = 1298
+_GUARDS: Final = shapes_of(receiver_quarantine, receiver_state, receiver_fence)
+"""The further tables on whose structure the storing of results depends. `setup.tables` decides if they must exist."""
 
 _log: Final = get_logger("receiver.setup.startup")  # users' filters know this name
 
@@ -72,10 +73,10 @@ async def check_at_start(lane: Lane) -> None:
     settings, tables = await lane.read(lambda tx: check_database(tx, INIT_ADVICE), budget_s=CALL_TIMEOUT_S)
     # A `breaking` difference would store events wrongly. An `unwelcome` one, an added foreign key, would not,
     # but should be corrected.
-    if refused := [*settings, *tables.breaking, *tables.unwelcome]:
+    guards = await lane.read(lambda tx: read_tables(tx, _GUARDS), budget_s=CALL_TIMEOUT_S)
+    broken_guards = judge_shape({name: _GUARDS[name] for name in guards}, guards).breaking
+    if refused := [*settings, *tables.breaking, *tables.unwelcome, *broken_guards]:
         raise DatabaseRefused(refused)
-    if missing := await lane.read(check_quarantine, budget_s=CALL_TIMEOUT_S):
-        _log.warning("no quarantine", reason=missing, effect="refused events are only logged", todo=MIGRATE_ADVICE)
     if tables.harmless:
         _log.warning("tables were changed", found="; ".join(tables.harmless), effect="none")
 

@@ -37,16 +37,14 @@ if TYPE_CHECKING:
     from receiver.core.settings import ConsumeSettings, Settings
     from receiver.core.setup.names import ReceiverNames
 
-_LEGACY_WINDOW: Final = 64
-"""The window with which release 0.1.0 created its subscriptions."""
 _KEY_PREFIX: Final = "receiver."
 
 
 async def subscribe(settings: Settings, lane: Lane | None = None) -> Subscription:
     """Create the receiver's subscription, or return the one that an earlier call created.
 
-    With a `lane` to its database, a closed subscription of this receiver is reopened, unless the node is too old for
-    that. Safe to repeat, also after a cancellation. Raises OrbitError and NotCommitted.
+    With a `lane` to its database, a closed subscription of this receiver is reopened. Safe to repeat, also after a
+    cancellation. Raises OrbitError and NotCommitted.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
         if lane is None:
@@ -55,7 +53,7 @@ async def subscribe(settings: Settings, lane: Lane | None = None) -> Subscriptio
         receiver = ReceiverIdentity(
             name=settings.consumer_name, location=database.location, database_id=database.database_id or UNSET
         )
-        recorded = await read_recorded_names(lane, settings.credentials.queue_id)
+        recorded = await read_recorded_names(lane, settings.credentials.queue_id) if database.has_state else {}
         renamed = await _repeat_forgotten_rename(settings, client, receiver, recorded)
         return renamed or await _subscribe(settings, client, receiver)
 
@@ -79,8 +77,7 @@ async def _repeat_forgotten_rename(
         if names and bound and bound.name in names.others and receiver.name not in (found.earlier_names or ()):
             if found.closed:
                 as_bound = ReceiverIdentity(name=bound.name, location=bound.location, database_id=bound.database_id)
-                if (current := await _subscribe(settings, client, as_bound)).subscription_id != found.subscription_id:
-                    return current  # the node is too old to reopen it
+                await _subscribe(settings, client, as_bound)  # reopens it
             binding = BindSubscription(
                 name=receiver.name, database_id=receiver.database_id, location=receiver.location, handler=bound.handler
             )
@@ -101,20 +98,7 @@ async def _subscribe(settings: Settings, client: OrbitClient, receiver: Receiver
         # would create a second subscription, without the results that wait in the first.
         if subscription.earlier_names and subscription.binding and subscription.binding.name == settings.consumer_name:
             return subscription
-    if receiver is not None:
-        try:
-            return await client.create_subscription(key, replace(request, receiver=receiver))
-        except HTTPError as error:
-            if error.code not in {"INVALID_ARGUMENT", "IDEMPOTENCY_CONFLICT"}:  # an older node refuses `receiver`
-                raise
-    try:
-        return await client.create_subscription(key, request)
-    except HTTPError as error:
-        if error.code != "IDEMPOTENCY_CONFLICT":
-            raise
-    # The subscription may have been created with the old default window. An older Orbit server then takes our request
-    # for a different one, so repeat it with that window.
-    return await client.create_subscription(key, replace(request, window=_LEGACY_WINDOW))
+    return await client.create_subscription(key, request if receiver is None else replace(request, receiver=receiver))
 
 
 async def list_other_receivers(settings: Settings) -> list[str]:
@@ -179,9 +163,6 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
         return dataclasses.replace(settings, subscription_id=closed[-1])
     if matching:
         reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(matching)}"
-    # An older Orbit does not send the subscriptions' idempotency keys.
-    elif _open(page) and page.keys is UNSET:
-        reason = f"this version of Orbit does not tell which subscription was made for {name}; see `orbit sub list`"
     else:
         others = f"check RECEIVER_NAME (there are {', '.join(sorted(set(names.values())))}), or " if names else ""
         reason = f"the queue has no subscription of the receiver {name}; {others}run: receiver init --subscribe"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from orbit.mysql.checks.tables import judge_shape
 from orbit.mysql.lane import Lane
-from receiver.core.records.catalog import read_account, read_visible_tables
+from receiver.core.records.catalog import find_missing_indexes, read_account, read_visible_tables
 from receiver.core.records.migrate import STEPS
 from receiver.core.records.schema import SHAPES, metadata
 from receiver.core.records.state import CALL_TIMEOUT_S
@@ -67,10 +67,9 @@ async def check_tables_of(dsn: DSN, *, writes: Collection[Table] = (), inbox_suf
         return await check_tables(lane, writes=writes, inbox_suffices=inbox_suffices)
 
 
-async def with_mode(settings: S, *, writes: Collection[Table] = ()) -> S:
-    """Check the tables for a command that also works with only two. Return the settings with `inbox_only` decided."""
-    has_handler = getattr(settings, "handler", None) is not None
-    inbox_only = await check_tables_of(settings.dsn, writes=writes, inbox_suffices=not has_handler)
+async def with_mode(settings: S, *, writes: Collection[Table] = (), inbox_suffices: bool) -> S:
+    """Check the tables, and return the settings with `inbox_only` decided."""
+    inbox_only = await check_tables_of(settings.dsn, writes=writes, inbox_suffices=inbox_suffices)
     return replace(settings, inbox_only=inbox_only)
 
 
@@ -80,12 +79,14 @@ def find_refusal(visible: Mapping[str, VisibleTable], writes: Collection[str], a
     if missing := [(step.version, name) for step in STEPS for name in step.shapes if name not in visible]:
         version, name = missing[0]
         return (
-            f"this release needs version {STEPS[-1].version} of the receiver's tables, but the account only sees version"
-            f" {version - 1}, which lacks {name}. If a backup is being restored, wait until that is over. If the table"
-            f" exists, have an administrator run `{grant}`. Otherwise, run: receiver migrate"
+            f"this release needs version {STEPS[-1].version} of the receiver's tables, but the account only sees"
+            f" version {version - 1}, which lacks {name}. If a backup is being restored, wait until that is over. If"
+            f" the table exists, have an administrator run `{grant}`. Otherwise, run: receiver migrate"
         )
     for name, table in visible.items():
         needed = _WRITING if name in writes else _READING
         if lacking := [privilege for privilege in needed if privilege not in table.privileges]:
             return f"the account lacks {', '.join(lacking)} on {name}; as an administrator, run: {grant}"
+    for index in find_missing_indexes(visible):
+        return f"{index.table} lacks the index {index.name}; run: receiver migrate"
     return None

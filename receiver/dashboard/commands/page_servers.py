@@ -18,9 +18,7 @@ if TYPE_CHECKING:
 _TOKEN_VARIABLE: Final = "RECEIVER_PAGE_TOKEN"  # noqa: S105 - the name of a variable
 
 
-def make_dashboard_server(
-    address: Address | None, *, has_buttons: bool, may_omit_buttons: bool = False
-) -> ServePage | None:
+def make_dashboard_server(address: Address | None, *, has_buttons: bool) -> ServePage | None:
     """Return the function that serves the dashboard, or None without an address.
 
     Ends the process with 2 as `read_page_access` does, or if the extra `web` is not installed.
@@ -30,7 +28,7 @@ def make_dashboard_server(
     """
     if address is None:
         return None
-    access = read_page_access(address, has_buttons=has_buttons, may_omit_buttons=may_omit_buttons)
+    access = read_page_access(address, has_buttons=has_buttons)
     try:
         with needing("web"):
             from receiver.dashboard.worker import serve_pages
@@ -39,15 +37,12 @@ def make_dashboard_server(
     return partial(serve_pages, access)
 
 
-def read_page_access(address: Address, *, has_buttons: bool, may_omit_buttons: bool = False) -> Access:
+def read_page_access(address: Address, *, has_buttons: bool) -> Access:
     """Return who may see the dashboard. Ends the process with 2 if it may not be served at this address.
 
-    Buttons change tasks, so they need a password even on a loopback address, which any local program can reach. With
-    `may_omit_buttons`, they are left out without one.
+    Buttons change tasks, so they need a password even on a loopback address, which any local program can reach.
     """
     access = read_settings(lambda variables: read_access(address, variables, _TOKEN_VARIABLE))
-    if may_omit_buttons and access.token is None:
-        has_buttons = False  # the page says what they need
     if has_buttons and access.token is None:
         fail(
             f"--page-buttons lets visitors change tasks, so it needs a password in {_TOKEN_VARIABLE}"

@@ -341,18 +341,6 @@ async def test_storing_does_not_wait_for_the_row_of_the_fence(receiver, shop, va
 
 
 @pytest.mark.long
-async def test_without_the_table_it_works_says_what_it_misses_and_takes_it_up_later(receiver, shop, variables, results):
-    await receiver.sql(f"RENAME TABLE {FENCE} TO later")
-    async with quick_consumer(variables | CREDIT) as process:
-        await assert_each_once(receiver, await results(1))
-        doctor, status = await ran("doctor", "status", variables=variables | CREDIT)
-        assert (doctor.code, "restore" in doctor.out, status.code) == (0, True, 0)
-        await receiver.sql(f"RENAME TABLE later TO {FENCE}")
-        await eventually(lambda: receiver.sql(f"SELECT 1 FROM {FENCE}"))
-    assert len(await process.logged(message("no fence"))) == 1
-
-
-@pytest.mark.long
 async def test_the_alarms_that_0_3_0_has_guessed_are_not_reported(receiver, variables, api):
     notes = {
         "restore:" + "0" * 32: '[["orders"],["receiver_inbox"],true]',

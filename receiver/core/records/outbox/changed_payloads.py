@@ -40,12 +40,8 @@ def warn(keys: Sequence[str]) -> None:
 
 
 async def add_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
-    """Add keys to the stored ones.
-
-    This does nothing if `receiver_state` cannot be used, of which the receiver warns at its start. The keys are then
-    only in the log; see `warn`.
-    """
-    if keys and await state.find_obstacle(transaction) is None:
+    """Add keys to the stored ones."""
+    if keys:
         stored = (await state.setdefault(transaction, _scope(queue_id), _VALUE_NAME, "")).split()
         await state.write(
             transaction, _scope(queue_id), _VALUE_NAME, " ".join([*dict.fromkeys([*stored, *keys])][:MAX_KEYS])

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.mysql.transaction import Transaction
-from receiver.core.records.access import RowReader, if_migrated, sql
+from receiver.core.records.access import RowReader, sql
 from receiver.core.records.event_sql import SELECT_SCOPES
 from receiver.core.records.outbox import changed_payloads
 from receiver.core.records.outbox.order import lateness
@@ -165,7 +165,7 @@ class Outbox:
         self._rows = RowReader(lane, {}, budget_s)
 
     async def is_readable(self) -> bool:
-        return await if_migrated(self._rows.fetch(BY_KEYS, keys=[""])) is not None
+        return await self._rows.fetch(BY_KEYS, keys=[""]) is not None
 
     async def now(self) -> datetime:
         return await self._rows.now()
@@ -174,7 +174,7 @@ class Outbox:
         return {row[0] for row in await self._rows.fetch(RECEIVED_QUEUES)} - {self._queue_id}
 
     async def receiver_queues(self) -> list[str]:
-        return [queue_id for (queue_id,) in await self._rows.fetch_if_migrated(QUEUE_OF_EACH_RECEIVER)]
+        return [queue_id for (queue_id,) in await self._rows.fetch(QUEUE_OF_EACH_RECEIVER)]
 
     async def summary(self) -> OutboxSummary | None:
         """Summarise the waiting and the refused rows. Return None if nobody uses the outbox.
@@ -221,16 +221,16 @@ class Outbox:
         return keys
 
     async def changed_keys(self) -> list[str]:
-        reading = self._lane.read(partial(changed_payloads.read_keys, queue_id=self._queue_id), budget_s=self._budget_s)
-        return await if_migrated(reading) or []
+        read_keys = partial(changed_payloads.read_keys, queue_id=self._queue_id)
+        return await self._lane.read(read_keys, budget_s=self._budget_s)
 
     async def describe_tasks(self, keys: Sequence[str]) -> TaskList:
-        rows = await if_migrated(self._fetch(TASK_NAMES, keys=list(keys[:MAX_NAMED]))) or ()
+        rows = await self._fetch(TASK_NAMES, keys=list(keys[:MAX_NAMED]))
         names = {key: f"{key} ({handler} for {task})" if task else f"{key} ({handler})" for key, handler, task in rows}
         return TaskList(tuple(keys), tuple(names.get(key, key) for key in keys[:MAX_NAMED]))
 
     async def find_by_keys(self, *keys: str) -> list[OutboxEntry]:
-        return [parse_entry(row) for row in await self._rows.fetch_if_migrated(BY_KEYS, keys=list(keys))]
+        return [parse_entry(row) for row in await self._rows.fetch(BY_KEYS, keys=list(keys))]
 
     async def without_other_queues(self, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
         """Leave out the rows about which the receiver of another queue must decide."""
@@ -312,7 +312,7 @@ class Outbox:
 
     async def _nth_latest_submission(self, queue_id: str, skipped: int) -> datetime | None:
         state = RowState.SUBMITTED.value
-        rows = await self._rows.fetch_if_migrated(NTH_LATEST_DUE_AT, state=state, queue_id=queue_id, count=skipped)
+        rows = await self._rows.fetch(NTH_LATEST_DUE_AT, state=state, queue_id=queue_id, count=skipped)
         return valid_time(rows[0][0]) if rows else None
 
     async def prunable_pages(self, before: datetime) -> AsyncIterator[list[OutboxEntry]]:
@@ -339,7 +339,7 @@ class Outbox:
         return [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
 
     async def _read_states_and_queues(self) -> list[list[str]]:
-        return await if_migrated(self._fetch(STATES_AND_QUEUES)) or []
+        return await self._fetch(STATES_AND_QUEUES)
 
     async def _fetch(self, statement: Statement, **parameters: Parameter) -> list[list[Any]]:
         return [_decode_texts(row) for row in await self._rows.fetch(statement, **parameters)]

@@ -14,7 +14,6 @@ from orbit.sdk import DeliveryState
 from receiver.core.repair.verify.rules import Fault, Problem
 from receiver.core.restore.deliveries import delivery_pages, fetch_events
 from receiver.core.restore.lost_tasks import CannotReadTasks, find_lost_tasks
-from receiver.core.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -47,10 +46,6 @@ async def compare_inbox(
     A page of deliveries is read before the inbox, so an event that is stored meanwhile causes no fault. Raises
     OrbitError and NotCommitted.
     """
-    # This request only tests whether Orbit can list its old events.
-    old_events_page = await none_if_unsupported(client.list_replay(subscription_id))
-    if old_events_page is None:
-        yield [Fault(Problem.NOT_COMPARED, "Orbit's node is too old to compare the views; upgrade it")]
     if lost := await check.permanent_losses.find():
         detail = f"at least {len(lost)} acknowledged events, such as this one, are neither stored nor in Orbit any more"
         yield [Fault(Problem.NOT_COMPARED, f"{detail}; see: receiver status", event_id=lost[0])]
@@ -69,13 +64,12 @@ async def compare_inbox(
             if delivery.event_id not in stored and delivery.event_id not in exempt
         }
         # A delivery names neither the task nor its idempotency key, so take those from the event, for the report.
-        async for event in fetch_events(client, subscription_id, [] if old_events_page is None else list(faults)):
+        async for event in fetch_events(client, subscription_id, list(faults)):
             if fault := faults.get(event.event_id):
                 faults[event.event_id] = fault._replace(task_id=event.task_id, key=event.key)
         yield list(faults.values())
-    if old_events_page is not None:
-        async for view_faults in _compare_views(client, subscription_id, reader, scope):
-            yield view_faults
+    async for view_faults in _compare_views(client, subscription_id, reader, scope):
+        yield view_faults
 
 
 async def compare_outbox(

@@ -12,7 +12,7 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.times import LaneTimes
 from receiver.core.inbox.statements import SELECT_MANY
 from receiver.core.records import event_sql, quarantine, view_sql
-from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.access import RowReader
 from receiver.core.records.event_sql import SELECT_SCOPES
 from receiver.core.records.quarantine import QuarantinedIds
 from receiver.core.records.queries import SIZES
@@ -61,13 +61,11 @@ class TableReader:
     async def scopes(self) -> list[Scope]:
         """Return the consumer names and queues that have rows, also if these are only refused events."""
         fetch = self._rows().fetch
-        rows = [*await fetch(SELECT_SCOPES), *await fetch(view_sql.SCOPES)]
-        rows += await if_migrated(fetch(quarantine.SCOPES), or_denied=False) or ()
+        rows = [*await fetch(SELECT_SCOPES), *await fetch(view_sql.SCOPES), *await fetch(quarantine.SCOPES)]
         return list(dict.fromkeys(Scope(*row) for row in rows))
 
     async def open_refusals(self, scope: Scope) -> list[QuarantinedIds]:
-        rows = await if_migrated(self._rows(scope).fetch(quarantine.OPEN_IDS), or_denied=False)
-        return [QuarantinedIds(*row) for row in rows or ()]
+        return [QuarantinedIds(*row) for row in await self._rows(scope).fetch(quarantine.OPEN_IDS)]
 
     async def event_pages(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[InboxRow]]:
         """Yield the inbox page by page.
@@ -76,8 +74,7 @@ class TableReader:
         `events_read` and `progress`.
         """
         inbox = self._rows(scope)
-        # Not every inbox has the index `by_task`.
-        if self._task_id is not None and "by_task" in dict(await inbox.fetch(event_sql.INDEXES)):
+        if self._task_id is not None:
             pages = inbox.pages(event_sql.TASK_PAGE, PAGE_SIZE, large=LARGE_EVENT_BYTES, task_id=self._task_id)
         else:
             pages = inbox.pages(event_sql.SMALL_PAGE, PAGE_SIZE, large=LARGE_EVENT_BYTES)

@@ -62,7 +62,7 @@ class Problem(StrEnum):
     TASK_LOST = "task_lost"
     """The outbox has a task as submitted, but it has no result, and Orbit does not have it."""
     NOT_COMPARED = "not_compared"
-    """A comparison with Orbit was impossible, as with an old node, without tasks:read, or during a restore."""
+    """A comparison with Orbit was impossible, as without tasks:read, or during a restore."""
 
 
 _FINAL_STATES: Final = frozenset({"SUCCEEDED", "FAILED", "CANCELLED"})

@@ -142,12 +142,8 @@ async def test_screenshot(failing, chromium):
         assert await browser.overflow() == 0
 
 
-async def test_without_a_password_only_the_flag_stops_it(variables):
-    command = ("consume", "--page", "127.0.0.1:0")
-    async with ReceiverProcess(*command, variables=variables | {"RECEIVER_PAGE_BUTTONS": "1"}) as process:
-        (line,) = await process.logged(message("page"))
-        async with httpx.AsyncClient(trust_env=False) as client:
-            assert (await client.post(f"{line['url']}change", data={"id": "order-17"})).status_code in {403, 405}
-    async with ReceiverProcess(*command, "--page-buttons", variables=variables) as process:
+async def test_buttons_without_a_password_stop_it(variables):
+    with_buttons = variables | {"RECEIVER_PAGE_BUTTONS": "1"}
+    async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=with_buttons) as process:
         code, _ = await process.ended()
     assert code == 2

@@ -44,10 +44,10 @@ async def test_selecting_options_add_up_and_a_misspelt_value_is_named(desk, ran)
 
 
 async def test_a_command_that_changes_results_says_which_causes_it_has_left_out(desk, ran):
-    (answer,) = await ran("quarantine redeliver --cause first --cause second", variables=desk.variables)
-    repeated, unmatched = answer.said
-    assert (answer.code, answer.out) == (1, "")
-    assert ("--cause" in repeated, "--cause second" in unmatched) == (True, True)
+    command = "quarantine redeliver --cause first"
+    unmatched, repeated = await ran(command, f"{command} --cause second", variables=desk.variables)
+    assert (unmatched.code, unmatched.out, "--cause first" in unmatched.said[-1]) == (1, "", True)
+    assert (repeated.code, "once" in repeated.said[-1]) == (2, True)
 
 
 async def test_an_id_without_hyphens_is_found_wherever_its_task_is(desk, ran):

@@ -104,7 +104,7 @@ class Scene:
                 keeper=QuarantineWriter(quarantine),
                 lanes=lanes,
                 database=self.health,
-                loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
+                loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), None),
                 tally=self.tally,
                 mistakes=Mistakes(),
                 draining=asyncio.Event(),

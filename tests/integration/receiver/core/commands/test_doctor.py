@@ -59,6 +59,7 @@ async def test_several_problems_are_found_at_once(
         ("failed", "server and tables"),
         ("failed", "storing an event"),
         ("warning", "COMMIT"),
+        ("failed", "server and tables"),
     ]
     assert problems[2][2] == "receiver_inbox unique key is (event_sha256), needed: none such"
     assert "error 1142" in problems[3][2]
@@ -70,6 +71,7 @@ async def test_several_problems_are_found_at_once(
         ("failed", "server and tables"),
         ("failed", "storing an event"),
         ("warning", "COMMIT"),
+        ("failed", "server and tables"),
     ]
 
 

@@ -13,7 +13,6 @@ from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
     deliveries,
-    message,
     outcome,
     receiver_variables,
     subscribe,
@@ -119,40 +118,6 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
     discarded, verified = await ran(discard, "verify --platform", variables=variables)
     assert (discarded.code, verified.code) == (0, 0), verified
     assert {row["state"] for row in await deliveries(platform_dsn, subscription_id)} == {"ACKED", "DISCARDED"}
-
-
-async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_to_run(
-    ran: Commands,
-    tmp_path: Path,
-    node: Node,
-    credentials: dict[str, Any],
-    receiver: ReceiverDatabase,
-    api: Api,
-    platform_dsn: DSN,
-) -> None:
-    subscription_id = await subscribe(api)
-    await cancelled_task(api)
-    (row,) = await deliveries(platform_dsn, subscription_id)
-    await receiver.sql("DROP TABLE receiver_quarantine")
-    await receiver.sql(
-        "INSERT INTO receiver_inbox VALUES ('task-result-view', %s, %s, '{}', REPEAT('0', 64), 1, NOW())",
-        api.queue_id, row["event_id"],
-    )  # fmt: skip
-    variables = receiver_variables(
-        tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run, subscription_id=subscription_id
-    )
-    async with ReceiverProcess("consume", variables=variables) as process:
-        (warning,) = await process.logged(message("no quarantine"))
-        assert warning["todo"] == "run: receiver migrate"
-        await process.logged(message("refused event not kept"))
-        await cancelled_task(api)
-        await process.logged(outcome("applied"))
-        process.send(signal.SIGTERM)
-        assert await process.ended() == (0, "")
-    assert [row["state"] for row in await deliveries(platform_dsn, subscription_id)] == ["LEASED", "ACKED"]
-    answer = await ran.one("doctor", variables=variables)
-    code, out = answer[:2]
-    assert (code, "refused events are only logged" in out, "run: receiver migrate" in out) == (0, True, True)
 
 
 async def test_redeliver_says_how_to_store_what_a_replay_has_refused(

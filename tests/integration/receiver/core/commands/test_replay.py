@@ -175,9 +175,8 @@ async def replay_missing(client, settings):
 async def test_large_results_survive_an_interruption_and_two_replays_at_once(
     join, api, receiver, platform_dsn, monkeypatch
 ):
-    """Together they exceed one answer. The installation has no quarantine."""
+    """Together they exceed one answer."""
     monkeypatch.setattr(service, "PAGE", 100)
-    await receiver.sql("DROP TABLE receiver_quarantine")
     settings = load_consume_settings(await join())
     tasks = [await cancelled_task(api) for _ in range(7)]
     await mark(platform_dsn, "ACKED", *tasks)

@@ -102,10 +102,6 @@ async def test_the_cost_follows_the_work(receiver, variables):
     await asyncio.to_thread(grow, 1200)
     large = await measure("large")
     assert all(large[name] <= small[name] + 20 for name in small), (small, large)
-    await receiver.sql("ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
-    older = await measure("older")
-    assert len(older) == 4
-    assert min(older.values()) > 1600, older
 
 
 @pytest.mark.long

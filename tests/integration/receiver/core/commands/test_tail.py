@@ -11,7 +11,6 @@ import pytest
 
 from receiver.cli.commands import tail
 from receiver.cli.commands.tail import Tail
-from receiver.core.records.event_sql import CREATE_TIME_INDEX
 from receiver.core.records.queries import Queries
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.database import NAME
@@ -48,21 +47,6 @@ async def test_each_new_event_comes_once_and_too_many_are_admitted(
     events, missed = await source.poll(2)
     assert (numbers(events), missed) == ([11, 10, 14, 13], True)
     assert await source.poll(2) == ([], False)
-
-
-async def test_the_index_that_it_suggests_is_used(receiver: ReceiverDatabase) -> None:
-    await receiver.sql("DROP INDEX by_time ON receiver_inbox")
-    await receiver.sql(CREATE_TIME_INDEX)
-    await receiver.store().apply(an_event(1))
-    queries = Queries(receiver.lane(), consumer_name=NAME, queue_id=QUEUE)
-    assert await queries.newest_ids(5) == [an_id(1)]
-    oldest, newest = await queries.time_range()
-    assert oldest == newest is not None
-    (row,) = await receiver.sql(
-        "EXPLAIN FORMAT=TREE SELECT event_id FROM receiver_inbox WHERE consumer_name = 'a' AND queue_id = 'b'"
-        " ORDER BY accepted_at DESC LIMIT 5"
-    )
-    assert "Covering index lookup on receiver_inbox using by_time" in row["EXPLAIN"]
 
 
 async def test_it_ends_with_a_signal(receiver: ReceiverDatabase) -> None:

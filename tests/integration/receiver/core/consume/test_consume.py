@@ -163,7 +163,7 @@ async def test_an_account_without_a_privilege_is_refused_with_nothing_taken(
     answer = await ran.one("consume", variables={**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id})
     assert answer[:2] == (1, "")
     (error,) = answer.said
-    assert "lacks a privilege (error 1142)" in error
+    assert "lacks UPDATE" in error
     assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [0]
 
 

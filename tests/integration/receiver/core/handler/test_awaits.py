@@ -69,6 +69,11 @@ async def helper_of_the_connection(tx, _):
     await keeps_an_error(tx.connection)
 
 
+async def forgets_to_flush(tx, _):
+    tx.session.add(Note(name="added"))
+    tx.session.flush()
+
+
 class Service:
     def __init__(self, session):
         self.session = session
@@ -96,6 +101,7 @@ async def outlasts_a_collection(tx, _):
         (keeps_an_error, "notify"),
         (helper_of_the_session, "notify"),
         (helper_of_the_connection, "notify"),
+        (forgets_to_flush, "flush"),
         (object_in_a_cycle, "book"),
         (outlasts_a_collection, "book"),
     ],

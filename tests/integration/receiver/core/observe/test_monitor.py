@@ -130,7 +130,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
             keeper=QuarantineWriter(quarantine),
             lanes=lanes,
             database=(health := Health()),
-            loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
+            loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), None),
             tally=tally,
             mistakes=Mistakes(),
             draining=asyncio.Event(),

@@ -3,7 +3,6 @@
 import asyncio
 
 import pytest
-from structlog.testing import capture_logs
 
 from orbit.mysql.statement import Statement
 from receiver.core.restore import fence as module
@@ -109,9 +108,10 @@ async def test_another_start_ends_the_pause(history, fence, restore):
 
 async def test_a_pause_outlasts_a_missing_state_table(history, fence):
     await history.sql(LOWER)
-    await history.sql("DROP TABLE receiver_state")
+    await history.sql("RENAME TABLE receiver_state TO away")
     with pytest.raises(Refusal):
         await fence.advance(history.lanes)
+    await history.sql("RENAME TABLE away TO receiver_state")
     await started(history)
     await fence.advance(history.lanes)
     assert not fence.went_back
@@ -149,21 +149,6 @@ async def test_the_fence_rises_after_a_write(history, fence, monkeypatch):
         following.cancel()
         await asyncio.wait({following})
     assert after["raised_at"] > before["raised_at"]
-
-
-async def test_a_missing_table_is_warned_of_once(history):
-    await history.sql(RESTORES["no table"])
-    with capture_logs() as lines:
-        await (await started(history)).advance(history.lanes)
-    assert [line["event"] for line in lines] == ["no fence"]
-
-
-async def test_a_table_that_comes_later_is_used(history):
-    await history.sql(RESTORES["no table"])
-    fence = await started(history)
-    await history.sql(f"RENAME TABLE away TO {TABLE}")
-    await fence.advance(history.lanes)
-    assert not (await row(history))["paused"]
 
 
 @pytest.mark.parametrize("restore", RESTORES)

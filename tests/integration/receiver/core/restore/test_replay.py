@@ -21,14 +21,6 @@ async def test_a_dry_run_stores_nothing(history):
     assert await history.viewed() == set()
 
 
-async def test_earlier_results_need_the_state_table(history):
-    await cancelled_task(history.api)
-    later = await subscribe(history.api)
-    await history.sql("DROP TABLE receiver_state")
-    assert (await history.run("replay --all", ORBIT_SUBSCRIPTION_ID=later)).code != 0
-    assert await history.viewed() == set()
-
-
 async def test_a_replayed_earlier_result_comes_back_after_a_restore(history):
     task_id = await cancelled_task(history.api)
     later = await subscribe(history.api)

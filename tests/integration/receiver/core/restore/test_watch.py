@@ -28,7 +28,7 @@ def log():
 @asynccontextmanager
 async def watching(history, repair=None, **options):
     check = LossCheck(history.client, history.lanes, history.scope, history.subscription_id)
-    started = LossWatch(check, history.lanes, repair, **options)
+    started = LossWatch(check, repair, **options)
     try:
         await asyncio.wait_for(started.start(), DEADLINE_S)
         yield started
@@ -99,13 +99,6 @@ async def test_a_failing_round_is_logged_once(history, log):
     async with watching(history, before=fail):
         await rounds.pass_by()
     assert log() == ["missing events not checked"]
-
-
-async def test_without_the_state_table_nothing_is_checked(history, log):
-    await history.result()
-    await history.sql("DROP TABLE receiver_state")
-    async with watching(history) as started:
-        assert (started.missing, log()) == (None, [])
 
 
 async def test_a_running_receiver_pauses_when_its_inbox_goes_back_alone(history, log):

@@ -13,12 +13,6 @@ async def unmet(history):
     return [requirement.what for requirement in found]
 
 
-@pytest.mark.parametrize("table", ["receiver_outbox", "receiver_state"])
-async def test_a_missing_table_is_named(history, table):
-    await history.sql(f"DROP TABLE {table}")
-    assert [table in what for what in await unmet(history)] == [True]
-
-
 async def test_a_missing_permission_is_named(history, credentials):
     limit = "UPDATE credentials SET permissions = 'events:read queues:manage' WHERE credential_id = %s"
     await history.in_orbit(limit, credentials["credential_id"])

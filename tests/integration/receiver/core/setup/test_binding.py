@@ -2,26 +2,23 @@
 
 import asyncio
 import signal
-from contextlib import suppress
+from contextlib import asynccontextmanager, closing, suppress
 
 import pymysql
 import pytest
-from structlog.testing import capture_logs
 
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
-from orbit.server.services.access import not_found
-from orbit.server.services.events import subscriptions
 from receiver import BindingRefused, Receiver
 from receiver.cli.commands.doctor import diagnose
+from receiver.core.records.schema import SHAPES, metadata
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.binding import REBIND_ADVICE, bind
 from receiver.core.setup.install import init
 from tests.support.database import admin
-from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import PATIENT
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
@@ -67,9 +64,9 @@ async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_
         for answer in await ran(*commands, variables=settings):
             assert (answer.code, reason in f"{answer.out}{answer.said}") == (1, True), answer
         await cancelled_task(api)
-    await admin.sql(staging.admin, "DROP TABLE receiver_state")
+    await admin.sql(staging.admin, f"DROP TABLE {', '.join(metadata.tables.keys() - SHAPES.keys())}")
     with pytest.raises(BindingRefused, match="another database"):
-        await start(elsewhere)
+        await start(variables | NAME, dsn=staging.run.render())
     assert [row["attempts"] for row in await deliveries(platform_dsn, subscription_id)] == [1, 0, 0, 0]
 
     async def renamed(transaction, event):
@@ -84,12 +81,11 @@ async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_
 async def test_dumps_need_no_command_and_do_not_forget_the_handler(variables, receiver, staging):
     await start(variables)
     await start(variables | HANDLER)
-    for earlier in ("DELETE FROM receiver_state", "RENAME TABLE receiver_state TO dumped"):
-        await receiver.sql(earlier)
-        with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
-            await start(variables)
-        await start(variables | HANDLER)
-    for row in await receiver.sql("SELECT * FROM dumped"):
+    await receiver.sql("DELETE FROM receiver_state")
+    with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
+        await start(variables)
+    await start(variables | HANDLER)
+    for row in await receiver.sql("SELECT * FROM receiver_state"):
         await admin.sql(staging.admin, "INSERT INTO receiver_state VALUES (%s, %s, %s, %s, %s)", *row.values())
     await start(variables | HANDLER, dsn=staging.run.render())
 
@@ -175,25 +171,36 @@ async def test_a_running_receiver_pauses_while_it_reaches_another_database(varia
         await process.logged(outcome("applied"))
 
 
-async def test_without_the_table_it_consumes_and_says_so_once(variables, receiver, api):
-    await receiver.sql("DROP TABLE receiver_state")
-    await cancelled_task(api)
-    with capture_logs() as lines:
-        async with Receiver(variables=variables):
-            await eventually(receiver.inbox)
-    assert [line["event"] for line in lines].count("no binding") == 1
+@asynccontextmanager
+async def proxy_with_one_404(url, path_end):
+    """Yield the URL of a proxy that answers the first request for such a path by itself, and the list of those."""
+    refused = []
+
+    async def forward(reader, writer, back=None):
+        with suppress(OSError), closing(writer):
+            while data := await reader.read(65_536):
+                if back and not refused and f"{path_end} HTTP/".encode() in data:
+                    refused.append(path_end)
+                    back.write(b"HTTP/1.1 404 Not Found\r\nContent-Type: text/html\r\nContent-Length: 0\r\n\r\n")
+                    return
+                writer.write(data)
+
+    async def serve(reader, writer):
+        from_node, to_node = await asyncio.open_connection("127.0.0.1", int(url.rpartition(":")[2]))
+        await asyncio.gather(forward(reader, to_node, writer), forward(from_node, writer))
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", refused
 
 
-async def test_with_a_node_that_cannot_bind_the_database_still_remembers_the_handler(variables, monkeypatch):
-    async def unknown(*_, **__):
-        raise not_found("route")
-
-    monkeypatch.setattr(subscriptions, "bind", unknown)
-    with capture_logs() as lines:
-        await start(variables | HANDLER)
-    assert [line["event"] for line in lines].count("no binding") == 1
-    with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
-        await start(variables)
+@pytest.mark.parametrize(("command", "path_end"), [("consume", "/bind"), ("bind", "bind"), ("bind", "/permissions")])
+async def test_a_proxys_404_never_leaves_a_receiver_unbound(ran, variables, staging, api, command, path_end):
+    async with proxy_with_one_404(variables["ORBIT_URL"], path_end) as (url, refused):
+        (answer,) = await ran(command, variables=variables | {"ORBIT_URL": url})
+        assert (refused, answer.code, "404" in answer.said[-1]) == ([path_end], 1, True)
+        await start(variables | {"ORBIT_URL": url})
+    with pytest.raises(BindingRefused, match="another database"):
+        await start(variables, dsn=staging.run.render())
 
 
 async def test_a_new_connection_is_checked_once_and_then_used(receiver):

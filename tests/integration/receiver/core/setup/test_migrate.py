@@ -16,6 +16,7 @@ from receiver.core.records.migrate import STEPS, MigrationRefused, MigrationStep
 from receiver.core.records.schema import ddl
 from receiver.core.setup.install import init
 from tests.support.database import admin
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
 from tests.support.receiver.programs.pause_maintenance import MORE
@@ -61,12 +62,42 @@ async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, o
     assert await answer(old.run, "--check") == (0, "version=16\n", [NOTHING])
 
 
-async def test_an_older_quarantine_gets_its_indexes_if_the_account_may_create_them(old: ReceiverDSNs) -> None:
+async def test_indexes_that_the_account_may_not_add_are_printed(ran, receiver, variables) -> None:
+    """The quarantine of 0.3.0 has only its primary key, and so has the first inbox."""
+    old = receiver.dsns
+    await admin.sql(old.admin, "ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
+    await admin.sql(old.admin, f"DROP TABLE {', '.join(name for step in STEPS[2:] for name in step.shapes)}")
+    await admin.sql(old.admin, f"GRANT SELECT ON `{old.init.database}`.* TO '{old.init.user}'")
+    await admin.sql(old.admin, "ALTER TABLE receiver_quarantine DROP KEY by_state, DROP KEY by_event")
+    as_init = {"ORBIT_RECEIVER_DSN": old.init.render()}
+    migrated, checked = await ran("migrate", "migrate --check", variables=as_init)
+    statements = [line for line in migrated.said if line.startswith("CREATE INDEX")]
+    assert (migrated.code, checked.code, len(statements)) == (1, 1, 4)
+    assert set(statements) <= set(checked.said)
+    prune = "prune --tasks --older-than 1d"
+    pruning = variables | {"ORBIT_RECEIVER_DSN": old.run.render(), "ORBIT_RECEIVER_PRUNE_DSN": old.admin.render()}
+    (refused,) = await ran(prune, variables=pruning)
+    assert (refused.code, "receiver migrate" in refused.said[-1]) == (1, True)
+
+    for statement in statements:
+        await admin.sql(old.admin, statement)
+    assert [answer.code for answer in await ran("migrate --check", prune, variables=pruning)] == [0, 0]
+
+
+async def test_an_index_waits_for_an_open_transaction_without_holding_up_others(old: ReceiverDSNs) -> None:
     await migrate(old.init)
-    await admin.sql(old.admin, "ALTER TABLE receiver_quarantine DROP KEY by_event")
-    for dsn, expected in ((old.run, {"PRIMARY", "by_state"}), (old.admin, {"PRIMARY", "by_state", "by_event"})):
-        assert list(await migrate(dsn)) == []
-        assert {row[2] for row in await admin.sql(old.admin, "SHOW INDEX FROM receiver_quarantine")} == expected
+    await admin.sql(old.admin, "ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
+    waiting = "SELECT 1 FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND STATE LIKE '%metadata lock'"
+    async with admin.session(old.admin) as reader:
+        await reader.sql("BEGIN")
+        await reader.sql("SELECT * FROM receiver_inbox")
+        migrating = asyncio.create_task(migrate(old.admin))
+        await eventually(lambda: admin.sql(old.admin, waiting))
+        assert await admin.sql(old.admin, "SELECT COUNT(*) FROM receiver_inbox") == [(0,)]
+        assert not migrating.done()
+        await reader.sql("COMMIT")
+    assert len(await migrating) == 2
+    assert list(await migrate(old.run, check=True)) == []
 
 
 async def test_what_init_makes_needs_no_migration(receiver_dsns: ReceiverDSNs) -> None:
@@ -96,7 +127,8 @@ HELD: Final = MigrationStep(
     2,
     "create the table of version 2, with whether this connection has the lock",
     Statement(
-        "CREATE TABLE receiver_quarantine COMMENT 'Result Inbox, version 2' AS SELECT CONNECTION_ID() ="
+        "CREATE TABLE receiver_quarantine (KEY by_state (held), KEY by_event (held))"
+        " COMMENT 'Result Inbox, version 2' AS SELECT CONNECTION_ID() ="
         " IS_USED_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32))) AS held"
     ),
     {},

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 from structlog.testing import capture_logs
 
-from orbit.mysql.errors import NotCommitted
 from receiver import BindingRefused, Receiver
 from receiver.core.inbox import health
 from receiver.core.setup.connections import warn_of_limit
@@ -38,13 +37,6 @@ async def test_another_database_after_a_reconnect_gets_nothing(history, monkeypa
             assert await eventually(history.viewed) == {event.task_id}
 
 
-async def test_a_handler_needs_the_table_of_its_turn(history):
-    await history.sql("DROP TABLE receiver_state")
-    with pytest.raises(NotCommitted, match="receiver migrate"):
-        async with Receiver(lambda _transaction, _event: None, variables=history.variables):
-            pass
-
-
 async def test_an_earlier_name_is_not_free_for_another_receiver(history):
     await history.with_handler()
     await start(history.variables)
@@ -60,12 +52,6 @@ async def test_a_renamed_receiver_keeps_its_subscription_at_the_next_init(histor
     dsn = history.receiver.dsns.admin.render()
     subscribed = await history.run("init --subscribe", RECEIVER_NAME="new", ORBIT_RECEIVER_DSN=dsn)
     assert history.subscription_id in subscribed.out
-
-
-async def test_bind_needs_the_state_table(history):
-    await history.sql("DROP TABLE receiver_state")
-    refused = await history.run("bind")
-    assert (refused.code, "receiver migrate" in refused.said[-1]) == (1, True)
 
 
 async def test_a_second_application_leaves_the_outbox_to_the_first(history, node, credentials, platform_dsn, tmp_path):

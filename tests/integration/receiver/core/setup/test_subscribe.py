@@ -6,10 +6,8 @@ import signal
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from msgspec import UNSET
-from msgspec.structs import replace
 
-from orbit.sdk import RESULT_EVENT_TYPES, InvalidConfiguration, OrbitClient
+from orbit.sdk import RESULT_EVENT_TYPES, InvalidConfiguration
 from receiver import Receiver
 from receiver.core.settings import DEFAULT_NAME, load_consume_settings, load_settings
 from receiver.core.setup.subscribe import subscribe, with_subscription
@@ -128,19 +126,6 @@ async def test_a_subscription_follows_its_binding_and_two_are_never_chosen_from(
     by_hand, second = variables["ORBIT_SUBSCRIPTION_ID"], await made_for(unset)
     with pytest.raises(InvalidConfiguration, match=f"{by_hand}, {second}"):
         await found_for(unset)
-
-
-async def test_an_older_orbit_only_tells_the_subscription_after_it_was_bound(unset, monkeypatch):
-    made, listed = await made_for(unset), OrbitClient.list_subscriptions
-
-    async def without_keys(client):
-        return replace(await listed(client), keys=UNSET)
-
-    monkeypatch.setattr(OrbitClient, "list_subscriptions", without_keys)
-    with pytest.raises(InvalidConfiguration, match="version of Orbit"):
-        await found_for(unset)
-    async with Receiver(subscription_id=made, variables=unset):
-        assert await found_for(unset) == made
 
 
 async def test_the_commands_find_the_subscription_or_say_that_there_is_none(ran, unset, api, receiver):
