@@ -146,8 +146,8 @@ Server = Callable[[], AbstractContextManager[MySQLServer]]
 class World:
     """An asynchronous context manager. The end of the context ends every process.
 
-    With `beside`, the last node and the last receiver have the code of that release. That receiver connects to the
-    first node, so each version meets the other one. The tables are today's.
+    With `beside`, only the first node, the first receiver and the tables are today's, and the rest has the code of that
+    release. The last receiver connects to the first node, because an old one must work with a new node.
     """
 
     def __init__(
@@ -206,7 +206,7 @@ class World:
         self.queue_id: str = content["queue_id"]
         self.credentials = Credentials(queue_id=self.queue_id, token=Secret(content["token"]))
         for number in range(NODES):
-            program = f"import sys; sys.path.insert(0, {str(self._root_of(number, NODES))!r}){NODE}"
+            program = f"import sys; sys.path.insert(0, {str(self._root_of(number))!r}){NODE}"
             through = await self._through("platform", account)
             node = await self._stack.enter_async_context(NodeProcess(through, program=("-c", program)))
             address = urlsplit(node.base_url)
@@ -232,13 +232,13 @@ class World:
             )
             variables |= {"RECEIVER_AUTO_REPLAY": "1", CALLS_VARIABLE: str(self.calls_file)}
             variables |= shop.HANDLERS[self._handler]
-            self._keep_running(Member(self.command, variables, root=self._root_of(number, RECEIVERS)))
+            self._keep_running(Member(self.command, variables, root=self._root_of(number)))
         for member in self.members:
             await member.consuming()
 
-    def _root_of(self, number: int, count: int) -> Path:
-        """The folder with the code for one of `count` nodes or receivers."""
-        return self.release.root if self.release is not None and number == count - 1 else ROOT
+    def _root_of(self, number: int) -> Path:
+        """The folder with the code for a node or a receiver."""
+        return self.release.root if self.release is not None and number > 0 else ROOT
 
     def _keep_running(self, member: Member) -> None:
         running = asyncio.create_task(member.run(), name=f"receiver-{len(self.members)}")
