@@ -55,7 +55,6 @@ if TYPE_CHECKING:
         Gap,
         RecordedEvents,
         RemovedEvents,
-        Replayed,
         ReplayEntry,
         ReplayPage,
         ReplaySource,
@@ -190,7 +189,7 @@ else:
             "orbit.protocol.http.permissions": "Permissions",
             "orbit.protocol.http.removal": "RemovalStatus RemoveTasks TasksRemoved",
             "orbit.protocol.http.replay": (
-                "EventTexts Gap RecordedEvents RemovedEvents Replayed ReplayEntry ReplayPage ReplaySource"
+                "EventTexts Gap RecordedEvents RemovedEvents ReplayEntry ReplayPage ReplaySource"
             ),
             "orbit.protocol.http.schedules": (
                 "CatchUp DeclareSchedule Overlap Schedule ScheduleDeleted SchedulePage ScheduleSummary Skipped"
@@ -322,7 +321,6 @@ __all__ = [
     "ReplayEntry",
     "ReplayPage",
     "ReplaySource",
-    "Replayed",
     "Resolution",
     "ResolveTask",
     "RetryLater",

@@ -29,7 +29,6 @@ from orbit.protocol.http.replay import (
     RecordedEvents,
     RecordEvents,
     RemovedEvents,
-    Replayed,
     ReplayPage,
     ReplaySource,
 )
@@ -443,11 +442,6 @@ class OrbitClient(ScheduleMethods):
         """Return the frozen texts of as many of the first events as fit into one answer. Safe to repeat."""
         path = f"{_subscription(subscription_id)}/events/read"
         return await self._http.call("POST", path, EventTexts, body=ReadEvents(event_ids=list(event_ids)))
-
-    async def note_replayed(self, subscription_id: str, event_ids: Iterable[str]) -> Replayed:
-        """Record events from before the subscription as acknowledged. Safe to repeat."""
-        path = f"{_subscription(subscription_id)}/events/replayed"
-        return await self._http.call("POST", path, Replayed, body=ReadEvents(event_ids=list(event_ids)))
 
     async def record_events(
         self,

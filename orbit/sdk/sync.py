@@ -224,7 +224,6 @@ class OrbitClient:
     list_replay = _blocking(_Client.list_replay)
     read_events = _blocking(_Client.read_events)
     list_deliveries = _blocking(_Client.list_deliveries)
-    note_replayed = _blocking(_Client.note_replayed)
     record_events = _blocking(_Client.record_events)
     end_gap = _blocking(_Client.end_gap)
     list_removed = _blocking(_Client.list_removed)

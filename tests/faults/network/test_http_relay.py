@@ -105,7 +105,6 @@ OPERATIONS: Final[dict[str, Callable[[Scene, str], Awaitable[Any]]]] = {
     "grant": lambda on, key: on.client.grant(key, on.delivery_id, 3),
 }
 REPEATABLE: Final = {
-    "note_replayed",
     "record_events",
     "end_gap",
     "bind_subscription",

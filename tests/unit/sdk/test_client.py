@@ -280,14 +280,6 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         SUBSCRIPTION | {"binding": BINDING},
     ),
-    "note_replayed": (
-        lambda client: client.note_replayed(ID, [ID]),
-        "POST",
-        f"/v1/subscriptions/{ID}/events/replayed",
-        {"event_ids": [ID]},
-        None,
-        {"added": 1},
-    ),
     "record_events": (
         lambda client: client.record_events(ID, [ID], DeliveryState.ACKED, cause="discarded"),
         "POST",

@@ -146,7 +146,6 @@ async def test_a_start_that_the_platform_can_never_record_is_given_up() -> None:
 
 
 async def test_a_report_that_the_platform_keeps_no_more_is_sent_once() -> None:
-    """So an older platform answers one late report too many."""
     calls = Calls()
     async with at_work(calls.runner) as platform:
         platform.misbehave("task.finish", Refuse(ErrorCode.RESOURCE_EXHAUSTED))
