@@ -15,8 +15,8 @@ epoch still counts until somebody else gets the delivery: it can be acknowledged
 difference. So a repeated release gets the same answer, and returns the attempt only once. A delivery that was released
 as started has lost its attempt. If two releases contradict each other, the first one counts.
 
-A release with a delay leaves the delivery LEASED until it is due, although no consumer has it. So the sweeper of any
-node, also of one that knows no delays, makes it PENDING at the right time. `Spent` and `Phase` show the difference.
+A release with a delay leaves the delivery LEASED until it is due, although no consumer has it. So the sweeper makes
+it PENDING at the right time. `Spent` and `Phase` show the difference.
 
 When a consumer reconnects, it lists its deliveries. Other deliveries that Orbit sent to it, and that it has not
 released, never arrived. They are given back too, so that a broken connection uses up no attempts.
@@ -51,7 +51,7 @@ SHARED_ATTEMPTS: Final = 2
 
 
 class Spent(IntEnum):
-    """How the consumer released the newest lease. Nodes that know no delays take everything but NO for STARTED."""
+    """How the consumer released the newest lease."""
 
     NO = 0
     """It was not released, or given back without a delay."""
@@ -147,6 +147,8 @@ class Facts:
     updated_at: datetime | None = None
     """When the state changed. For a delivery that is leased, this is the beginning of the lease: renewals leave it."""
     cause: str | None = None
+    discard_reported: bool = False
+    """A consumer has said that a person gave up the event. A later cause takes that back."""
 
     @property
     def given_back(self) -> bool:
@@ -169,6 +171,7 @@ class Delayed(NamedTuple):
     returned: int
     until: datetime
     cause: str | None
+    discard_reported: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,6 +305,7 @@ def _delayed(facts: Facts, delay: Delay, *, started: bool) -> Delayed:
         returned=0 if started else 1,
         until=facts.now + timedelta(milliseconds=0 if last else delay.ms),
         cause=delay.cause or facts.cause,
+        discard_reported=delay.discarded or (facts.discard_reported and delay.cause is None),
     )
 
 
@@ -313,7 +317,7 @@ def _after(facts: Facts, step: Step | Delayed) -> Facts:
     """Return the facts after a report of the consumer."""
     if isinstance(step, Delayed):
         after = replace(facts, state=step.state, spent=step.spent, lease_until=step.until, cause=step.cause)
-        return replace(after, attempts=facts.attempts - step.returned)
+        return replace(after, attempts=facts.attempts - step.returned, discard_reported=step.discard_reported)
     after = _step(facts, step)
     match step:
         case Step.ACKNOWLEDGE:

@@ -3,69 +3,89 @@
 A **gap** is the time for which a receiver's subscription was closed. It has the events without a delivery since then,
 and the *missed* deliveries, which the closing has discarded. It lasts until a consumer ends it.
 
-Older releases did not reopen a subscription, but created another one. That one **continues** the closed one. Its gap
-begins with the creation of the closed one, because it has no record of what that one has acknowledged.
-
-The subscription's audit is the only record of all this, so that a node also finds what an older one has closed.
+0.12.0 did not reopen a subscription, but created another one. That one **continues** the closed one. Its gap begins
+with the creation of the closed one, because it has no record of what that one has acknowledged.
 """
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
-
-from orbit.protocol.json.values import parse_time
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
     from orbit.protocol.http.tasks import Binding, ReceiverIdentity
 
+# The actions in the audit.
 CLOSE: Final = "subscription.close"
 REOPEN: Final = "subscription.reopen"
 CONTINUE: Final = "subscription.continue"
 END_GAP: Final = "subscription.end_gap"
+DISCARD: Final = "deliveries.discard"
 
 
-class Change(NamedTuple):
-    """An entry of a subscription's audit. Times are in UTC, without a time zone."""
+class LastClosing(NamedTuple):
+    """When a subscription was closed, the operation key that it had, and when its oldest unfinished delivery began."""
+
+    at: datetime
+    operation_key: str | None = None
+    unfinished_since: datetime | None = None
+
+
+class GapKind(StrEnum):
+    """Why the results were missed."""
+
+    CLOSED = "CLOSED"
+    REPLACED = "REPLACED"
+    """The subscription continues the one with the gap's `closed_id`."""
+
+
+class Ending(StrEnum):
+    """What has become of a gap's results."""
+
+    FETCHED = "FETCHED"
+    GIVEN_UP = "GIVEN_UP"
+
+
+class Gap(NamedTuple):
+    """A later gap has a higher `number`. An ended one lacks its `ending` if the consumer did not name it.
+
+    Times are in UTC, without a time zone.
+    """
 
     number: int
-    action: str
-    at: datetime
-    details: Mapping[str, Any]
+    kind: GapKind
+    missed_since: datetime
+    missed_until: datetime
+    closed_id: str | None = None
+    ended_at: datetime | None = None
+    ending: Ending | None = None
 
 
 class OpenGap(NamedTuple):
-    """`number` is that of the newest change that has added to the gap."""
+    """`number` is that of the newest gap."""
 
     number: int
     since: datetime
 
 
-def open_gap(changes: Sequence[Change]) -> OpenGap | None:
+def open_gap(gaps: Sequence[Gap]) -> OpenGap | None:
     """Return the gaps that nobody has ended, as one."""
-    ended = max((change.details["gap"] for change in changes if change.action == END_GAP), default=0)
-    gaps = [change for change in changes if change.action in {REOPEN, CONTINUE} and change.number > ended]
-    if not gaps:
+    if not (unended := [gap for gap in gaps if gap.ended_at is None]):
         return None
-    return OpenGap(max(change.number for change in gaps), min(_time(change.details["since"]) for change in gaps))
+    return OpenGap(max(gap.number for gap in unended), min(gap.missed_since for gap in unended))
 
 
-def last_closing(changes: Sequence[Change]) -> Change | None:
-    return max((change for change in changes if change.action == CLOSE), key=lambda change: change.number, default=None)
-
-
-def gap_start(changes: Sequence[Change], created_at: datetime, longest_transaction: timedelta) -> datetime:
+def gap_start(
+    closing: LastClosing, gaps: Sequence[Gap], created_at: datetime, longest_transaction: timedelta
+) -> datetime:
     """Return a time before everything that a closed subscription has missed, and after its earlier gaps."""
-    opened_at = max((change.at for change in changes if change.action == REOPEN), default=created_at)
-    if (closing := last_closing(changes)) is None:
-        return opened_at
+    opened_at = max((gap.missed_until for gap in gaps if gap.kind is GapKind.CLOSED), default=created_at)
     # An event has its time from the beginning of its transaction.
     start = closing.at - longest_transaction
-    if oldest_unfinished := closing.details.get("open_since"):
-        start = min(start, _time(oldest_unfinished))
-    return max(start, opened_at)
+    return max(min(start, closing.unfinished_since or start), opened_at)
 
 
 def is_bound_to(binding: Binding, receiver: ReceiverIdentity) -> bool:
@@ -84,7 +104,3 @@ def continues(binding: Binding, earlier_names: Sequence[str], closed: Binding) -
     """
     is_same_database = binding.database_id == closed.database_id or binding.location == closed.location
     return is_same_database and closed.name in {binding.name, *earlier_names}
-
-
-def _time(text: str) -> datetime:
-    return parse_time(text, "since").replace(tzinfo=None)

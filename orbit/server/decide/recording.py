@@ -34,10 +34,10 @@ class Edit(Enum):
     RENUMBER = auto()
 
 
-def edit_for(facts: Facts, wanted: DeliveryState, cause: str | None, *, is_missed: bool) -> Edit:
+def edit_for(facts: Facts, wanted: DeliveryState, cause: str | None, *, after_discard: bool, is_missed: bool) -> Edit:
     """Return how an existing delivery gets the wanted state. PENDING stands for an owed event."""
     if wanted is DeliveryState.ACKED:
-        return _stored(facts, cause)
+        return _stored(facts, cause, after_discard=after_discard)
     if wanted is DeliveryState.PENDING:
         return Edit.RENUMBER if is_missed else Edit.KEEP
     if is_missed or facts.state is DeliveryState.ACKED:
@@ -48,9 +48,10 @@ def edit_for(facts: Facts, wanted: DeliveryState, cause: str | None, *, is_misse
         return Edit.KEEP
 
 
-def _stored(facts: Facts, cause: str | None) -> Edit:
+def _stored(facts: Facts, cause: str | None, *, after_discard: bool) -> Edit:
     if facts.state not in OVER:
         return Edit.UPDATE
-    # With a new cause, the consumer had given up an acknowledged event, so its checks may have passed over it.
-    is_known = facts.state is DeliveryState.ACKED and cause in {None, facts.cause}
+    # If the consumer had given up an acknowledged event, its checks may have passed over it.
+    is_news = (after_discard and not facts.discard_reported) or cause not in {None, facts.cause}
+    is_known = facts.state is DeliveryState.ACKED and not is_news
     return Edit.KEEP if is_known else Edit.RENUMBER

@@ -12,7 +12,7 @@ hints                   hints for MySQL's optimizer
 marker_sql              conditions for the marker at the beginning of a result
 ledger                  writes tasks' states, events and new deliveries
 task_reads, history     read tasks and their past
-keys                    tasks' operation keys and labels
+keys                    tasks' labels
 retries                 the task with which manual retries began
 operations              the receipts of operation keys
 searches, key_pages     find a worker's next tasks, without locks
@@ -22,9 +22,10 @@ attempts                attempts, with their receipts, evidence and permits
 instances, workers      workers' sessions, and what operators see of them
 subscriptions           the rows of subscriptions
 closing                 closes one, and finds its last deliveries
-gaps                    reopens one, and reads what it has missed
+gaps                    reopens one, and stores its gaps
 deliveries              the rows of deliveries
 recording               changes and renumbers them without a lease
+previous_release        writes and adopts the forms that 0.13.0's nodes use
 acknowledged, replay    read acknowledged deliveries and frozen events
 failures                counts failed deliveries, and finds those that wait for a retry
 unattended              whether any consumer takes a subscription's events

@@ -21,7 +21,6 @@ from orbit.server.records.tables import (
     events,
     evidence,
     namespaces,
-    operations,
     queues,
     schedules,
     subscriptions,
@@ -55,17 +54,12 @@ FIND: Final = Statement(
 KEYED: Final = Statement(
     f"""
     SELECT {_LIMITED} STRAIGHT_JOIN t.task_id, t.handler, t.state, t.created_at, a.name
-    FROM (
-        SELECT task_id FROM {tasks} WHERE operation_key = %s
-        UNION SELECT o.resource_id FROM {namespaces} AS n JOIN {applications} AS a STRAIGHT_JOIN {operations} AS o
-        WHERE o.namespace_id = n.namespace_id AND o.application_id = a.application_id AND o.kind = 'tasks.submit'
-            AND o.operation_key = %s
-    ) AS found JOIN {tasks} AS t FORCE INDEX (PRIMARY) USING (task_id) JOIN {applications} AS a USING (application_id)
-    ORDER BY t.created_at DESC LIMIT %s
+    FROM {tasks} AS t FORCE INDEX (ix_tasks_key) JOIN {applications} AS a USING (application_id)
+    WHERE t.operation_key = %s ORDER BY t.created_at DESC LIMIT %s
     """,
-    ("key", "key", "count"),
+    ("key", "count"),
 )
-"""The tasks with an operation key, newest first. The receipts find those of older nodes."""
+"""The tasks with an operation key, newest first."""
 
 APPLICATIONS: Final = Statement(
     f"""

@@ -1,4 +1,4 @@
-"""The SQL to close a subscription, and to find its last deliveries. `subscriptions.OPEN` says how a row is marked."""
+"""The SQL to close a subscription, and to find its last deliveries."""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -7,6 +7,7 @@ from typing import Final
 
 from orbit.mysql.statement import Statement
 from orbit.server.decide.delivery import Phase
+from orbit.server.records import previous_release
 from orbit.server.records.subscriptions import OPEN
 from orbit.server.records.tables import deliveries, operations, subscriptions
 
@@ -27,9 +28,9 @@ FREE_KEY: Final = Statement(
     f"DELETE FROM {operations} WHERE resource_id = %s AND kind = %s", ("subscription_id", "kind")
 )
 CLOSE: Final = Statement(
-    f"UPDATE {subscriptions} SET enabled = 0, window_size = 0, attempt_budget = 0, updated_at = UTC_TIMESTAMP(6)"
-    " WHERE subscription_id = %s",
-    ("subscription_id",),
+    f"UPDATE {subscriptions} SET enabled = 0, closed_at = UTC_TIMESTAMP(6), closed_key = %s, unfinished_since = %s,"
+    f" {previous_release.SET_CLOSED}, updated_at = UTC_TIMESTAMP(6) WHERE subscription_id = %s",
+    ("closed_key", "unfinished_since", "subscription_id"),
 )
 
 NEXT_TO_EMPTY: Final = Statement(

@@ -8,7 +8,7 @@ different nodes, so that its window is never exceeded.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import cache
 from types import MappingProxyType
@@ -32,6 +32,7 @@ from sqlalchemy import (
 from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.server.decide.delivery import SHARED_ATTEMPTS, TRANSITIONS, Facts, Phase, Spent, Step
+from orbit.server.records import previous_release
 from orbit.server.records.columns import refresh_derived
 from orbit.server.records.subscriptions import IS_OPEN
 from orbit.server.records.tables import deliveries, events, subscriptions
@@ -39,6 +40,27 @@ from orbit.server.records.tables import deliveries, events, subscriptions
 _D: Final = deliveries.c
 NOW: Final[ColumnClause[Any]] = literal_column("UTC_TIMESTAMP(6)")
 """The database's time at the start of the statement."""
+
+
+def is_held(d: str) -> str:
+    """Return the condition that the delivery `d` was held for a replay, and not sent since."""
+    return (
+        f"({d}.state IN ('LEASED', 'PENDING') AND IFNULL({d}.held_epoch = {d}.epoch, {previous_release.was_held(d)}))"
+    )
+
+
+def is_missed(d: str) -> str:
+    """Return the condition that a closing has discarded the delivery `d`, and no person."""
+    return f"({d}.state = 'DISCARDED' AND {d}.discarded_at IS NULL AND {previous_release.was_missed(d)})"
+
+
+def is_discard_reported(d: str) -> str:
+    """Return the condition that a consumer has reported a person's discard of the delivery `d`."""
+    return previous_release.is_discard_reported(d)
+
+
+def _fact(condition: Callable[[str], str]) -> Any:
+    return literal_column(condition(deliveries.name)).label(condition.__name__)
 
 
 def _chosen() -> Any:
@@ -205,6 +227,7 @@ _FACTS: Final = (
     _D.acked_at,
     _D.updated_at,
     _D.cause,
+    _fact(is_discard_reported),
 )
 LOCK: Final = compile_statement(select(*_FACTS).where(_chosen()).order_by(_D.delivery_no).with_for_update())
 """Lock rows by number, for `facts_of`."""
@@ -221,8 +244,22 @@ ACKNOWLEDGE: Final = compile_statement(
     )
 )
 DISCARD: Final = compile_statement(
-    update(deliveries).where(_chosen()).values({_D.state: _state(DeliveryState.DISCARDED), _D.updated_at: NOW})
+    update(deliveries)
+    .where(_chosen())
+    .values({_D.state: _state(DeliveryState.DISCARDED), _D.discarded_at: NOW, _D.missed_at: null(), _D.updated_at: NOW})
 )
+"""For a person."""
+MISS: Final = compile_statement(
+    update(deliveries)
+    .where(_chosen())
+    .values({_D.state: _state(DeliveryState.DISCARDED), _D.missed_at: NOW, _D.updated_at: NOW})
+)
+"""For a closing."""
+MISSED_AMONG: Final = Statement(
+    f"SELECT delivery_no FROM {deliveries} AS d FORCE INDEX (PRIMARY) WHERE delivery_no IN (%s) AND {is_missed('d')}",
+    ("delivery_nos",),
+)
+"""Run it after `LOCK`. A subquery of that statement would not see the transaction for which it has waited."""
 ACKNOWLEDGE_LEASED: Final = compile_statement(
     update(deliveries)
     .where(
@@ -257,8 +294,8 @@ CHANGES: Final[Mapping[Step, Statement]] = MappingProxyType(
 
 DELAY: Final = Statement(
     f"UPDATE {deliveries} SET state = %s, spent = %s, attempts = attempts - %s, lease_until = %s, cause = %s,"
-    f" updated_at = %s{refresh_derived(deliveries)} WHERE delivery_no IN (%s)",
-    ("state", "spent", "returned", "until", "cause", "now", "delivery_nos"),
+    f" discard_reported = %s, updated_at = %s{refresh_derived(deliveries)} WHERE delivery_no IN (%s)",
+    ("state", "spent", "returned", "until", "cause", "discard_reported", "now", "delivery_nos"),
 )
 """Write a `Delayed`."""
 
@@ -315,7 +352,7 @@ def _retry(mark: str) -> Statement:
     )
 
 
-RETRY: Final = _retry("cause = NULL")
+RETRY: Final = _retry("cause = NULL, discard_reported = 0")
 """Make those due that wait after a release with a delay, with this cause or, for NULL, with any.
 
 `spent` stays, so that a consumer that repeats its release gets the same answer.
@@ -339,7 +376,9 @@ _SHOWN: Final = (
     _D.created_at,
     _D.updated_at,
     _D.cause,
-    and_(_D.spent > literal_column("0"), _D.consumer_id.is_(null())).label("is_held"),
+    _fact(is_missed),
+    _fact(is_held),
+    _fact(is_discard_reported),
 )
 SHOW: Final = compile_statement(
     select(subscriptions.c.namespace_id, subscriptions.c.application_id, subscriptions.c.queue_id, *_SHOWN)
@@ -418,7 +457,7 @@ def _aware(moment: datetime | None) -> datetime | None:
 def facts_of(row: tuple[Any, ...]) -> tuple[str, Facts]:
     """Return the public id and the facts of a delivery from a row of `LOCK`."""
     now, delivery_id, number, subscription_id, state, attempts, budget, *lease = row
-    epoch, consumer_id, spent, digest, lease_until, acked_at, updated_at, cause = lease
+    epoch, consumer_id, spent, digest, lease_until, acked_at, updated_at, cause, discard_reported = lease
     return delivery_id, Facts(
         now=now.replace(tzinfo=UTC),
         delivery_no=number,
@@ -434,4 +473,5 @@ def facts_of(row: tuple[Any, ...]) -> tuple[str, Facts]:
         acked_at=_aware(acked_at),
         updated_at=_aware(updated_at),
         cause=cause,
+        discard_reported=bool(discard_reported),
     )

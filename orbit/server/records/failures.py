@@ -9,7 +9,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.http.failures import FailureGroup, Failures
 from orbit.protocol.json.values import format_time
 from orbit.server.decide.delivery import Phase
-from orbit.server.records.deliveries import CLOCK
+from orbit.server.records.deliveries import CLOCK, is_discard_reported, is_held
 from orbit.server.records.tables import deliveries
 from orbit.server.records.unattended import read_unattended
 
@@ -19,23 +19,25 @@ if TYPE_CHECKING:
 COUNTED_MAX: Final = 50_000
 CAUSES_MAX: Final = 100
 
-_OF: Final = f"FROM {deliveries} FORCE INDEX (ix_deliveries_phase) WHERE subscription_id = %s"
+_OF: Final = f"FROM {deliveries} AS d FORCE INDEX (ix_deliveries_phase) WHERE subscription_id = %s"
 _EXPIRED: Final = f"phase = {Phase.EXPIRED}"
 
 BY_CAUSE: Final = Statement(
     f"""
     SELECT /*+ MAX_EXECUTION_TIME(2000) */ cause, COUNT(*), SUM({_EXPIRED}), SUM(phase = {Phase.DELAYED}),
-        SUM(phase = {Phase.DELAYED} AND consumer_id IS NULL),
+        SUM(phase = {Phase.DELAYED} AND is_held), is_discard,
         RIGHT(MIN(CONCAT({_EXPIRED}, LPAD(FLOOR(RAND() * 1000000000), 9, '0'), event_id, delivery_id)), 64)
     FROM (
-        SELECT cause, phase, consumer_id, event_id, delivery_id {_OF} AND phase > {Phase.UNTRIED}
+        SELECT cause, phase, event_id, delivery_id, {is_held("d")} AS is_held, {is_discard_reported("d")} AS is_discard
+        {_OF} AND phase > {Phase.UNTRIED}
         ORDER BY phase, delivery_no LIMIT %s
     ) AS found
-    GROUP BY cause ORDER BY cause IS NOT NULL, COUNT(*) DESC, cause LIMIT %s
+    GROUP BY cause, is_discard ORDER BY cause IS NOT NULL, COUNT(*) DESC, cause LIMIT %s
     """,
     ("subscription_id", "rows", "groups"),
 )
-"""For each cause: the number of deliveries, how many are expired and delayed, and the ids of a random one.
+"""For each cause: the number of deliveries, how many are expired, delayed and held, whether they are reported as
+discarded, and the ids of a random one.
 
 It is a random one so that a consumer that tests a cause with it does not always get the same event, which may fail for
 a reason of its own. The deliveries without a cause come first, because they count towards the limit of `rows`.
@@ -64,9 +66,9 @@ async def read_failures(tx: Transaction, subscription_id: str) -> Failures:
             delivery_id=ids[32:],
             due=count - int(expired) - int(delayed),
             held=int(held),
-            discarded=cause == "discarded",
+            discarded=bool(is_discard),
         )
-        for cause, count, expired, delayed, held, ids in rows
+        for cause, count, expired, delayed, held, is_discard, ids in rows
         if cause is not None
     ]
     capped = len(groups) > CAUSES_MAX or sum(count for _, count, *_ in rows) == COUNTED_MAX

@@ -35,7 +35,6 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from orbit.server.decide import event
 from orbit.server.decide import task as decide
-from orbit.server.records.keys import missing_columns
 from orbit.server.records.retries import find_first_task
 from orbit.server.records.subscriptions import IS_OPEN, by_open_index
 from orbit.server.records.tables import deliveries, events, queues, subscriptions, tasks
@@ -101,8 +100,6 @@ _CHANGED: Final = (
     "cancel_requested_at",
     "updated_at",
     "completed_at",
-    "operation_key",
-    "labels",
 )
 _UPDATE_TASKS: Final = UpdateRows(tasks, "task_id", _CHANGED, guard="version")
 _STORE_INTENT: Final = compile_statement(
@@ -352,7 +349,6 @@ class Ledger:
         if task["task_id"] in self._unwritten:
             self._unwritten[task["task_id"]].update(changed)
         else:
-            changed |= await missing_columns(self._tx, task)
             self._unwritten[task["task_id"]] = {"task_id": task["task_id"], "was": task["version"], **changed}
             self.batch.add(_UPDATE_TASKS, self._unwritten[task["task_id"]])
         row = task | changed

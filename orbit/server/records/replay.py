@@ -13,12 +13,13 @@ from sqlalchemy import bindparam, select
 from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.http.tasks import TaskState
-from orbit.server.records.gaps import IS_MISSED
-from orbit.server.records.recording import IS_HELD
+from orbit.server.records.deliveries import is_held, is_missed
 from orbit.server.records.tables import deliveries, events, queue_removals, queues, removed_deliveries, tasks
 
 COUNT_MAX: Final = 500_000
 
+_IS_HELD: Final = is_held("d")
+_IS_MISSED: Final = is_missed("d")
 _RANGES: Final = {
     ReplaySource.ACKNOWLEDGED: ((0, "ACKED"),),
     ReplaySource.SUBSCRIBED: ((0, "ACKED"), (0, "PENDING"), (1, "PENDING"), (1, "LEASED"), (1, "EXPIRED")),
@@ -35,7 +36,7 @@ _MAY_GET: Final = (
     f" OR (SELECT t.application_id FROM {tasks} AS t WHERE t.task_id = e.task_id LIMIT 1) = %s)"
 )
 """Whether the caller may get an event that has no delivery: it is in the gap, or of its own application."""
-_VISIBLE: Final = f"e.queue_id = %s AND IF(d.state IS NULL, {_MAY_GET}, d.state <> 'DISCARDED' OR {IS_MISSED})"
+_VISIBLE: Final = f"e.queue_id = %s AND IF(d.state IS NULL, {_MAY_GET}, d.state <> 'DISCARDED' OR {_IS_MISSED})"
 _VIEWER: Final = ("subscription_id", "queue_id", "event_types", "gap_since", "application_id")
 
 
@@ -55,13 +56,13 @@ def _deliveries(ranges: tuple[tuple[int, str], ...], is_listed: str, *its_names:
     )
 
 
-DELIVERIES: Final = {source: _deliveries(ranges, f"NOT {IS_HELD}") for source, ranges in _RANGES.items()}
+DELIVERIES: Final = {source: _deliveries(ranges, f"NOT {_IS_HELD}") for source, ranges in _RANGES.items()}
 """A page of deliveries in the order of their creation, which for one task is that of its versions.
 
 The last column says whether each is listed. A held one still belongs to the source that a replay has found it in.
 """
-HELD: Final = _deliveries(((0, "PENDING"), (1, "PENDING"), (1, "LEASED")), IS_HELD)
-MISSED: Final = _deliveries(((0, "DISCARDED"),), f"(d.updated_at >= %s AND {IS_MISSED})", "gap_since")
+HELD: Final = _deliveries(((0, "PENDING"), (1, "PENDING"), (1, "LEASED")), _IS_HELD)
+MISSED: Final = _deliveries(((0, "DISCARDED"),), f"(d.updated_at >= %s AND {_IS_MISSED})", "gap_since")
 TASKS: Final = Statement(
     " UNION ALL ".join(
         f"(SELECT updated_at, task_id FROM {_TASKS} AND state = '{state}'"
@@ -95,7 +96,7 @@ COUNT_TASKS: Final = Statement(
 )
 OF_TASKS: Final = Statement(
     "SELECT e.event_id, e.occurred_at, d.delivery_id, d.state, e.task_id,"
-    f" d.state IS NULL OR d.state = 'DISCARDED' OR {IS_HELD} FROM {_EVENTS.format('uq_events_version')}"
+    f" d.state IS NULL OR d.state = 'DISCARDED' OR {_IS_HELD} FROM {_EVENTS.format('uq_events_version')}"
     f" WHERE {_VISIBLE} AND e.task_id IN (%s) ORDER BY e.task_id, e.task_version LIMIT %s",
     (*_VIEWER, "task_ids", "most"),
 )

@@ -19,7 +19,7 @@ from orbit.protocol.celery import ANNOUNCEMENTS, CONTINUED, PAYLOAD_VERSION
 from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records import figures, marker_sql
-from orbit.server.records.gaps import IS_MISSED
+from orbit.server.records.deliveries import is_missed
 from orbit.server.records.tables import audit, deliveries, events, subscriptions, tasks
 
 if TYPE_CHECKING:
@@ -114,7 +114,7 @@ OWNER: Final = with_names(
 DELIVERY_COLUMNS: Final = ("task_id", "delivery_id", "state", "cause", "lease_until", "missed")
 DELIVERIES: Final = with_names(
     f"""
-    SELECT STRAIGHT_JOIN t.task_id, d.delivery_id, d.state, d.cause, d.lease_until, NULLIF({IS_MISSED}, 0)
+    SELECT STRAIGHT_JOIN t.task_id, d.delivery_id, d.state, d.cause, d.lease_until, NULLIF({is_missed("d")}, 0)
     FROM {tasks} AS t FORCE INDEX (PRIMARY)
         JOIN {events} AS e ON e.task_id = t.task_id AND e.task_version = t.version
         JOIN {deliveries} AS d FORCE INDEX (uq_deliveries_event)

@@ -6,10 +6,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from sqlalchemy import bindparam, func, insert, literal_column, select, update
+from sqlalchemy import bindparam, func, insert, select, update
 
 from orbit.mysql.statement import bound, compile_statement, compile_whole, same
 from orbit.protocol.http.tasks import Binding, EventType
+from orbit.server.decide.gap import LastClosing
+from orbit.server.records import previous_release
 from orbit.server.records.tables import operations, subscriptions
 
 if TYPE_CHECKING:
@@ -26,17 +28,14 @@ KEYS: Final = compile_whole(
         same(operations, "namespace_id", "application_id", "kind")
     )
 )
-OPEN: Final = "SIGN(s.attempt_budget) = 1"
+OPEN: Final = previous_release.OPEN
 """Whether the subscription `s` is not closed.
-
-Only closing and reopening change a budget, so a node that knows neither cannot undo this mark. A closed subscription
-is also paused, and has a window of 0, so that an older node sends nothing even after it has resumed it.
 
 This is the expression of `ix_subscriptions_open`. It is an equality, because a join would read the whole of a range.
 """
-IS_OPEN: Final = func.sign(subscriptions.c.attempt_budget) == literal_column("1")
+IS_OPEN: Final = previous_release.IS_OPEN
 """The same, for statements that are built with SQLAlchemy."""
-CLOSED: Final = "SIGN(s.attempt_budget) = 0"
+CLOSED: Final = previous_release.CLOSED
 """The opposite, in the form that the index serves."""
 COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id"), IS_OPEN))
 INSERT: Final = compile_statement(insert(subscriptions))
@@ -53,10 +52,7 @@ SET_ENABLED, SET_WINDOW, SET_BINDING, SET_EARLIER_NAMES = (
 
 
 def by_open_index(table: str = "s") -> str:
-    """Return the hint for reading a queue's open subscriptions. With old statistics, MySQL would read them all.
-
-    Unlike FORCE INDEX, it is no error before the migration has added the index.
-    """
+    """Return the hint for reading a queue's open subscriptions. With old statistics, MySQL would read them all."""
     return f"/*+ INDEX({table} ix_subscriptions_open) */"
 
 
@@ -76,11 +72,11 @@ class SubscriptionRow:
     updated_at: datetime
     binding: Binding | None
     earlier_names: tuple[str, ...]
+    closing: LastClosing | None
 
     @property
     def closed(self) -> bool:
-        """See `OPEN`."""
-        return self.attempt_budget == 0
+        return self.closing is not None
 
 
 def row_of(values: tuple[Any, ...]) -> SubscriptionRow:
@@ -90,4 +86,7 @@ def row_of(values: tuple[Any, ...]) -> SubscriptionRow:
     row["enabled"] = bool(row["enabled"])
     row["binding"] = row["binding"] and msgspec.json.decode(row["binding"], type=Binding)
     row["earlier_names"] = tuple((row["earlier_names"] or "").split())
+    closed_at, key, unfinished_since = row.pop("closed_at"), row.pop("closed_key"), row.pop("unfinished_since")
+    closing = closed_at and LastClosing(closed_at, key, unfinished_since)
+    row["closing"] = previous_release.adopt_closed(closing, row["attempt_budget"], row["created_at"])
     return SubscriptionRow(**row)

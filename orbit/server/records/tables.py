@@ -116,7 +116,7 @@ tasks: Final = Table(
     Column("concurrency_key", String(128), nullable=True),
     id_column("retry_of", nullable=True),
     trace_column("trace_context"),
-    Column("operation_key", String(128), nullable=True),  # NULL from an older node; see `keys`
+    Column("operation_key", String(128), nullable=True),  # a manual retry has that of its first task
     Column("labels", MEDIUMTEXT, nullable=True),  # canonical JSON
     # The current state. Only the ledger writes these columns.
     Column("state", String(16, collation="ascii_bin"), nullable=False),
@@ -204,14 +204,32 @@ subscriptions: Final = Table(
     Column("event_types", String(512, collation="ascii_bin"), nullable=False),  # names separated by single blanks
     Column("enabled", Boolean, nullable=False),
     Column("window_size", Integer, nullable=False),
-    Column("attempt_budget", Integer, nullable=False),  # 0 if it is closed; see `subscriptions.OPEN`
+    Column("attempt_budget", Integer, nullable=False),
     time_column("created_at"),
     time_column("updated_at"),
     Column("binding", String(512, collation="ascii_bin"), nullable=True),  # JSON
     Column("earlier_names", Text),  # separated by single blanks; see `decide.subscription`
+    # NULL while it is open. The other two are what it had when it was closed; see `decide.gap`.
+    time_column("closed_at", nullable=True),
+    Column("closed_key", String(128)),  # the operation key of its creation
+    time_column("unfinished_since", nullable=True),  # the creation of its oldest unfinished delivery
     Index("ix_subscriptions_queue", "queue_id"),
     Index("ix_subscriptions_open", "queue_id", text("(SIGN(attempt_budget))")),
     Index("ix_subscriptions_owner", "namespace_id", "application_id", "created_at"),
+    **OPTIONS,
+)
+subscription_gaps: Final = Table(
+    # The times in which a subscription may have missed results. The columns are those of `decide.gap.Gap`.
+    table_name("subscription_gaps"),
+    metadata,
+    id_column("subscription_id", primary_key=True),
+    Column("number", BIGINT(unsigned=True), primary_key=True, autoincrement=False),
+    Column("kind", String(16, collation="ascii_bin"), nullable=False),
+    time_column("missed_since"),
+    time_column("missed_until"),
+    id_column("closed_id", nullable=True),
+    time_column("ended_at", nullable=True),
+    Column("ending", String(16, collation="ascii_bin")),
     **OPTIONS,
 )
 deliveries: Final = Table(
@@ -234,7 +252,7 @@ deliveries: Final = Table(
     time_column("acked_at", nullable=True),
     time_column("created_at"),
     time_column("updated_at"),
-    # Whether it takes a place in the window for nodes that know no delays. Lists by state use it too.
+    # Divides PENDING in `ix_deliveries_claim`, which lists by state read. `phase` says what is in the window.
     derived_column(
         "in_window",
         TINYINT(1),
@@ -242,7 +260,7 @@ deliveries: Final = Table(
         nullable=False,
     ),
     Column("cause", String(200)),  # a consumer's text, from the last release with a delay that had one
-    # See `decide.delivery.Phase`. MySQL calculates it, so it is also right in rows that older nodes change.
+    # See `decide.delivery.Phase`.
     derived_column(
         "phase",
         TINYINT(),
@@ -250,6 +268,12 @@ deliveries: Final = Table(
         " IF(spent > 1 OR (cause IS NOT NULL AND lease_until IS NULL), 5, IF(attempts > 0, 3, 0))"
         " WHEN 'EXPIRED' THEN 1 END",
     ),
+    Column("held_epoch", BIGINT(unsigned=True)),  # it was held for a replay in this epoch; see `decide.recording`
+    # A DISCARDED delivery has one of these: a closing has given it up, or a person.
+    time_column("missed_at", nullable=True),
+    time_column("discarded_at", nullable=True),
+    # A consumer has said that a person gave up the event. If the delivery is ACKED, it was stored after that.
+    Column("discard_reported", Boolean, nullable=False, server_default=text("0")),
     UniqueConstraint("delivery_id", name="uq_deliveries_id"),
     UniqueConstraint("subscription_id", "event_id", name="uq_deliveries_event"),
     Index("ix_deliveries_claim", "subscription_id", "in_window", "state", "delivery_no"),
@@ -341,7 +365,7 @@ worker_instances: Final = Table(
     Column("drain", Boolean, nullable=False),
     time_column("created_at"),
     time_column("updated_at"),
-    # NULL until the worker describes itself, which one of an older release never does.
+    # NULL until the worker describes itself, which it need not do.
     Column("name", String(255), nullable=True),
     Column("host", String(255), nullable=True),
     Column("pid", INTEGER(unsigned=True), nullable=True),

@@ -5,7 +5,6 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, bindparam, func, literal_column, select
 
 from orbit.mysql.statement import compile_statement, same
-from orbit.server.records.keys import WITH_KEY
 from orbit.server.records.tables import tasks
 
 _T: Final = tasks.c
@@ -49,11 +48,9 @@ LIST: Final = compile_statement(
 """Read one page of the tasks of a queue and an application in one state."""
 BY_KEY: Final = compile_statement(
     select(*_WITHOUT_DOCUMENTS)
-    .select_from(WITH_KEY.join(tasks, _T.task_id == WITH_KEY.c.task_id))
-    .prefix_with("STRAIGHT_JOIN")
-    .with_hint(tasks, "FORCE INDEX (PRIMARY)", "mysql")
+    .with_hint(tasks, "FORCE INDEX (ix_tasks_key)", "mysql")
     .where(
-        same(tasks, "queue_id", "application_id"),
+        same(tasks, "operation_key", "namespace_id", "queue_id", "application_id"),
         _T.state.in_(bindparam("states", expanding=True)),
         after(_T.created_at),
     )

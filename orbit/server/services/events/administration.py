@@ -9,7 +9,6 @@ import hashlib
 from typing import TYPE_CHECKING, Any
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http import tasks as http_tasks
@@ -17,8 +16,8 @@ from orbit.protocol.http.tasks import DeliveryState
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time
 from orbit.server.decide import delivery as decide
+from orbit.server.decide.gap import DISCARD
 from orbit.server.records import deliveries as sql
-from orbit.server.records.gaps import DISCARD_ACTION, find_missed
 from orbit.server.services import audit
 from orbit.server.services.access import not_found, reach
 from orbit.server.services.caller import Caller
@@ -75,10 +74,10 @@ async def discard(platform: Platform, caller: Caller, delivery_id: str) -> http_
         number = (await _reachable(tx, caller, delivery_id))[0]
         (row,) = await tx.fetch(sql.LOCK, {"delivery_nos": [number]})
         _, facts = sql.facts_of(row)
-        # A missed delivery is already DISCARDED, but only the audit keeps it out of the subscription's gap.
-        if decide.discard(facts) or (facts.state is DeliveryState.DISCARDED and await find_missed(tx, [delivery_id])):
+        # A missed delivery is already DISCARDED, but it is still in the subscription's gap.
+        if decide.discard(facts) or await tx.fetch(sql.MISSED_AMONG, {"delivery_nos": [number]}):
             await tx.execute(sql.DISCARD, {"delivery_nos": [number]})
-            await audit.note(tx, caller, DISCARD_ACTION, delivery_id, {"attempts": facts.attempts})
+            await audit.note(tx, caller, DISCARD, delivery_id, {"attempts": facts.attempts})
         return await _reachable(tx, caller, delivery_id)
 
     delivery = _shown(await platform.write(work))
@@ -133,25 +132,17 @@ async def list_page(
             return await tx.fetch(sql.OF_EVENTS, {**wanted, "event_ids": event_ids, "states": states})
         return await tx.fetch(sql.page(state), wanted)
 
-    async def work(tx: Transaction) -> list[http_tasks.DeliveryRecord]:
-        found = [_shown(row) for row in await read_rows(tx)]
-        discarded = [delivery.delivery_id for delivery in found if delivery.state is DeliveryState.DISCARDED]
-        missed = await find_missed(tx, discarded)
-        return [
-            replace(delivery, missed=True, discarded=UNSET) if delivery.delivery_id in missed else delivery
-            for delivery in found
-        ]
-
     if ids is not None and event_ids is not None:
         raise InvalidValue("event_ids", "must not be given together with ids")
-    deliveries, more = page_of(await platform.read(work), limit, lambda delivery: delivery.delivery_id)
+    found = [_shown(row) for row in await platform.read(read_rows)]
+    deliveries, more = page_of(found, limit, lambda delivery: delivery.delivery_id)
     return http_tasks.DeliveryPage(deliveries=deliveries, next=more)
 
 
 def _shown(row: tuple[Any, ...]) -> http_tasks.DeliveryRecord:
     _, delivery_id, subscription_id, event_id, state, attempts, budget, epoch, lease_until, acked_at, *rest = row
-    created_at, updated_at, cause, is_held = rest
-    is_acked, is_reported = state == DeliveryState.ACKED, cause == "discarded"
+    created_at, updated_at, cause, is_missed, is_held, is_reported = rest
+    is_acked = state == DeliveryState.ACKED
     return http_tasks.DeliveryRecord(
         delivery_id=delivery_id,
         subscription_id=subscription_id,
@@ -166,9 +157,10 @@ def _shown(row: tuple[Any, ...]) -> http_tasks.DeliveryRecord:
         created_at=format_time(created_at),
         updated_at=format_time(updated_at),
         cause=cause or UNSET,
+        missed=bool(is_missed) or UNSET,
         held=bool(is_held and state == DeliveryState.LEASED) or UNSET,
-        discarded=(state == DeliveryState.DISCARDED or (is_reported and not is_acked)) or UNSET,
-        stored_after_discard=(is_reported and is_acked) or UNSET,
+        discarded=(bool(state == DeliveryState.DISCARDED or is_reported) and not (is_missed or is_acked)) or UNSET,
+        stored_after_discard=bool(is_reported and is_acked) or UNSET,
     )
 
 

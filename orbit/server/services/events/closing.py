@@ -1,9 +1,7 @@
 """Close a subscription, discard the deliveries that it has left, and reopen it for its receiver.
 
-Closing changes one row, however many deliveries wait. From then on, this version's nodes ignore those deliveries.
-They are discarded in the background, for the sake of older nodes and of everybody who lists them. That work is found in
-the tables, so any node finishes it after a crash. This also covers the deliveries that older nodes go on creating,
-because they take the subscription for a paused one.
+Closing changes one row, however many deliveries wait. From then on, those deliveries are ignored. They are
+discarded in the background. That work is found in the tables, so any node finishes it after a crash.
 """
 
 from __future__ import annotations
@@ -14,14 +12,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.http.closing import Closing
-from orbit.protocol.json.values import format_time
-from orbit.server.decide.gap import CLOSE, END_GAP, open_gap
+from orbit.server.decide.gap import CLOSE
 from orbit.server.records import closing as sql
-from orbit.server.records.deliveries import DISCARD, LOCK_SUBSCRIPTION
-from orbit.server.records.gaps import read_changes
+from orbit.server.records import previous_release
+from orbit.server.records.deliveries import LOCK_SUBSCRIPTION, MISS
 from orbit.server.records.retention import OPEN_SINCE
 from orbit.server.services import audit
-from orbit.server.services.events.gaps import find_closed
+from orbit.server.services.events import gaps
 from orbit.server.services.events.subscriptions import CREATE, create, load, shown
 from orbit.server.wake import closed_key, subscription_key
 
@@ -29,8 +26,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
     from orbit.mysql.transaction import Transaction
+    from orbit.protocol.http.replay import EndGap
     from orbit.protocol.http.tasks import CreateSubscription, Subscription
-    from orbit.protocol.json import strict
     from orbit.server.platform import Platform
     from orbit.server.records.subscriptions import SubscriptionRow
     from orbit.server.services.caller import Caller
@@ -63,16 +60,11 @@ async def close(platform: Platform, caller: Caller, subscription_id: str, *, dry
         key = await tx.fetch_one(sql.KEY, {**subscription, "kind": CREATE})
         await tx.execute(sql.FREE_KEY, {**subscription, "kind": CREATE})  # first, by the order of locks
         if not (await load(tx, caller, subscription_id, lock=True)).closed:
-            await tx.execute(sql.CLOSE, subscription)
-            ((open_since,),) = await tx.fetch(OPEN_SINCE, subscription)
-            details: dict[str, strict.Value] = {
-                "given_up": given_up,
-                "capped": capped,
-                # These two are for reopening it.
-                "operation_key": None if key is None else key[0],
-                "open_since": None if open_since is None else format_time(open_since),
-            }
+            operation_key = None if key is None else key[0]
+            ((since,),) = await tx.fetch(OPEN_SINCE, subscription)
+            details = {"given_up": given_up, "capped": capped, **previous_release.closing_details(operation_key, since)}
             await audit.note(tx, caller, CLOSE, subscription_id, details)
+            await tx.execute(sql.CLOSE, {**subscription, "closed_key": operation_key, "unfinished_since": since})
         return await load(tx, caller, subscription_id)
 
     if not dry_run:
@@ -88,7 +80,8 @@ async def create_or_reopen(
     """Like `subscriptions.create`, but reopen the subscription of the request's receiver if that is closed."""
     if not request.receiver:
         return await create(platform, caller, operation_key, request, defaulted)
-    closed_id = await platform.read(partial(find_closed, caller=caller, key=operation_key, receiver=request.receiver))
+    find = partial(gaps.find_closed, caller=caller, key=operation_key, receiver=request.receiver)
+    closed_id = await platform.read(find)
     if closed_id is not None:
         # What the closing has given up must not be sent by itself afterwards.
         while await platform.write(partial(_discard_batch, closed_id)):
@@ -96,14 +89,12 @@ async def create_or_reopen(
     return await create(platform, caller, operation_key, request, defaulted, closed_id=closed_id)
 
 
-async def end_gap(platform: Platform, caller: Caller, subscription_id: str, number: int) -> Subscription:
-    """Stop reporting a gap, and record who did it. Raises and repeats like `close`."""
+async def end_gap(platform: Platform, caller: Caller, subscription_id: str, request: EndGap) -> Subscription:
+    """Stop reporting a gap, and record how it ended and who said so. Raises and repeats like `close`."""
 
     async def work(tx: Transaction) -> SubscriptionRow:
         row = await load(tx, caller, subscription_id, lock=True)
-        gap = open_gap(await read_changes(tx, subscription_id))
-        if gap is not None and gap.number == number:
-            await audit.note(tx, caller, END_GAP, subscription_id, {"gap": number})
+        await gaps.end(tx, caller, subscription_id, request)
         return row
 
     return shown(await platform.write(work))
@@ -135,5 +126,5 @@ async def _discard_batch(subscription_id: str, tx: Transaction) -> int:
         return 0
     rows = await tx.fetch(sql.LOCK_UNFINISHED, {"subscription_id": subscription_id, "batch": BATCH})
     if rows:
-        await tx.execute(DISCARD, {"delivery_nos": [number for (number,) in rows]})
+        await tx.execute(MISS, {"delivery_nos": [number for (number,) in rows]})
     return len(rows)

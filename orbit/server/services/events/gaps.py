@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
-from orbit.protocol.json.values import format_time
+from msgspec import UNSET
+
 from orbit.server.decide import gap as decide
+from orbit.server.decide.gap import Ending, Gap, GapKind
 from orbit.server.records import gaps as sql
-from orbit.server.records import subscriptions
+from orbit.server.records import previous_release, subscriptions
+from orbit.server.records.deliveries import CLOCK
 from orbit.server.services import audit
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
+    from orbit.protocol.http.replay import EndGap
     from orbit.protocol.http.tasks import ReceiverIdentity
     from orbit.server.records.subscriptions import SubscriptionRow
     from orbit.server.services.caller import Caller
@@ -31,9 +35,9 @@ async def find_closed(tx: Transaction, caller: Caller, key: str, receiver: Recei
         if row.binding is not None:
             if decide.is_bound_to(row.binding, receiver):
                 return row.subscription_id if row.closed else None
-        elif row.closed:  # its receiver has never started, so only the key tells whose it was
-            closing = decide.last_closing(await sql.read_changes(tx, row.subscription_id))
-            if closing is not None and closing.details.get("operation_key") == key:
+        elif row.closing is not None:  # its receiver has never started, so only the key tells whose it was
+            closing = await previous_release.adopt_closing(tx, row.subscription_id, row.closing)
+            if closing.operation_key == key:
                 return row.subscription_id
     return None
 
@@ -42,10 +46,12 @@ async def reopen(
     tx: Transaction, caller: Caller, row: SubscriptionRow, settings: dict[str, str | int], transaction_s: float
 ) -> None:
     """Give a closed and locked subscription the `settings` of a new one, and begin its gap."""
-    changes = await sql.read_changes(tx, row.subscription_id)
-    since = decide.gap_start(changes, row.created_at, timedelta(seconds=transaction_s))
+    assert row.closing is not None, "it is closed"
+    closing = await previous_release.adopt_closing(tx, row.subscription_id, row.closing)
+    gaps = await sql.read_gaps(tx, row.subscription_id)
+    since = decide.gap_start(closing, gaps, row.created_at, timedelta(seconds=transaction_s))
     await tx.execute(sql.OPEN_AGAIN, {**settings, "subscription_id": row.subscription_id})
-    await audit.note(tx, caller, decide.REOPEN, row.subscription_id, {"since": format_time(since)})
+    await _begin(tx, caller, row.subscription_id, GapKind.CLOSED, since)
 
 
 async def continue_closed(tx: Transaction, caller: Caller, row: SubscriptionRow) -> None:
@@ -53,8 +59,7 @@ async def continue_closed(tx: Transaction, caller: Caller, row: SubscriptionRow)
     older = [other for other in await read_own(tx, caller) if other.closed and other.created_at < row.created_at]
     if row.binding is None or not older:
         return
-    changes = await sql.read_changes(tx, row.subscription_id)
-    continued = {change.details["closed_id"] for change in changes if change.action == decide.CONTINUE}
+    continued = {gap.closed_id for gap in await sql.read_gaps(tx, row.subscription_id)}
     names = row.earlier_names
     for closed in reversed(older):  # the names of a newer one can lead to an older one
         if closed.subscription_id in continued or not (
@@ -65,7 +70,38 @@ async def continue_closed(tx: Transaction, caller: Caller, row: SubscriptionRow)
         await tx.execute(
             sql.COPY_REMOVED, {"subscription_id": row.subscription_id, "closed_id": closed.subscription_id}
         )
-        details = {"closed_id": closed.subscription_id, "since": format_time(closed.created_at)}
-        await audit.note(tx, caller, decide.CONTINUE, row.subscription_id, details)
+        await _begin(
+            tx, caller, row.subscription_id, GapKind.REPLACED, closed.created_at, closed_id=closed.subscription_id
+        )
     if names != row.earlier_names:
         await tx.execute(subscriptions.SET_EARLIER_NAMES, {"id": row.subscription_id, "earlier_names": " ".join(names)})
+
+
+async def end(tx: Transaction, caller: Caller, subscription_id: str, request: EndGap) -> None:
+    """End the open gaps of a locked subscription, unless one has begun since the caller has looked."""
+    gaps = await sql.read_gaps(tx, subscription_id)
+    if (newest := decide.open_gap(gaps)) is None or newest.number != request.number:
+        return
+    ending = None if request.fetched is UNSET else Ending.FETCHED if request.fetched else Ending.GIVEN_UP
+    details = previous_release.ending_details(newest.number) | ({"ending": ending.value} if ending else {})
+    await audit.note(tx, caller, decide.END_GAP, subscription_id, details)
+    ((now,),) = await tx.fetch(CLOCK)
+    for gap in gaps:
+        if gap.ended_at is None:
+            await sql.write_gap(tx, subscription_id, gap._replace(ended_at=now, ending=ending))
+
+
+async def _begin(
+    tx: Transaction,
+    caller: Caller,
+    subscription_id: str,
+    kind: GapKind,
+    since: datetime,
+    *,
+    closed_id: str | None = None,
+) -> None:
+    action = decide.REOPEN if kind is GapKind.CLOSED else decide.CONTINUE
+    await audit.note(tx, caller, action, subscription_id, previous_release.gap_details(since, closed_id))
+    number = await previous_release.read_gap_number(tx, subscription_id)
+    ((now,),) = await tx.fetch(CLOCK)
+    await sql.write_gap(tx, subscription_id, Gap(number, kind, since, now, closed_id))

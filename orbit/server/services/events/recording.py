@@ -17,8 +17,9 @@ from orbit.protocol.http.replay import RecordedEvents, RecordEvents, Replayed
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.protocol.json.values import new_id
 from orbit.server.decide.delivery import OVER, Facts, Spent
+from orbit.server.decide.gap import DISCARD
 from orbit.server.decide.recording import Edit, edit_for
-from orbit.server.records import deliveries, gaps
+from orbit.server.records import deliveries, previous_release
 from orbit.server.records import recording as sql
 from orbit.server.records.ledger import DELIVERY_COLUMNS, INSERT_RECORDED
 from orbit.server.records.replay import HOLD_TASKS, VISIBLE_TASKS
@@ -46,13 +47,15 @@ async def record(platform: Platform, caller: Caller, subscription_id: str, reque
     if wanted is DeliveryState.DISCARDED:
         require(caller, Permission.EVENTS_MANAGE)
     cause = None if request.cause is UNSET else parse_cause(request.cause, "cause")
-    cause = "discarded" if request.after_discard else cause
+    if request.after_discard and wanted is not DeliveryState.ACKED:
+        raise InvalidValue("after_discard", "is only allowed with the state ACKED")
+    cause, after_discard = previous_release.in_both_forms(cause, discarded=bool(request.after_discard))
     event_ids = list(dict.fromkeys(request.event_ids))
 
     async def work(tx: Transaction) -> RecordedEvents:
         lock_subscription = load_open if wanted is DeliveryState.PENDING else load
         subscription = await lock_subscription(tx, caller, subscription_id, lock=True)  # one such call at a time
-        recorder = _Recorder(platform, tx, caller, subscription, wanted, cause=cause)
+        recorder = _Recorder(platform, tx, caller, subscription, wanted, cause=cause, after_discard=after_discard)
         numbers, without_delivery = await recorder.find(event_ids)
         delivery_ids = await recorder.change(numbers)
         delivery_ids |= recorder.add(without_delivery)
@@ -91,10 +94,13 @@ class _Recorder:
         wanted: DeliveryState,
         *,
         cause: str | None = None,
+        after_discard: bool = False,
     ) -> None:
         self._platform, self._tx, self._caller = platform, tx, caller
         self._subscription = subscription
-        self._wanted, self._cause = wanted, cause
+        self._wanted, self._cause, self._after_discard = wanted, cause, after_discard
+        self._report = {"cause": cause, "discard_reported": after_discard if cause or after_discard else None}
+        """What the consumer says about stored events. None leaves a column as it is."""
         self._to_insert: dict[str, dict[str, Any]] = {}
 
     async def find(self, event_ids: list[str]) -> tuple[dict[str, int], list[str]]:
@@ -114,16 +120,17 @@ class _Recorder:
         tx = self._tx
         rows = await tx.fetch(deliveries.LOCK, {"delivery_nos": list(numbers.values())})
         found: dict[str, Facts] = dict(map(deliveries.facts_of, rows))
-        discarded = [delivery_id for delivery_id, facts in found.items() if facts.state is DeliveryState.DISCARDED]
-        missed = await gaps.find_missed(tx, discarded)
+        discarded = [facts.delivery_no for facts in found.values() if facts.state is DeliveryState.DISCARDED]
+        missed = set(await tx.fetch(deliveries.MISSED_AMONG, {"delivery_nos": discarded}) if discarded else ())
         edited: dict[Edit, list[int]] = {edit: [] for edit in Edit}
         for delivery_id, facts in found.items():
-            edit = edit_for(facts, self._wanted, self._cause, is_missed=delivery_id in missed)
+            is_missed = (facts.delivery_no,) in missed
+            edit = edit_for(facts, self._wanted, self._cause, after_discard=self._after_discard, is_missed=is_missed)
             edited[edit].append(facts.delivery_no)
             if edit is not Edit.KEEP:
                 await self._audit_discard(delivery_id, facts.attempts)
         if (updated := edited[Edit.UPDATE]) and self._wanted is DeliveryState.ACKED:
-            await tx.execute(sql.ACKNOWLEDGE, {"delivery_nos": updated, "cause": self._cause})
+            await tx.execute(sql.ACKNOWLEDGE, {"delivery_nos": updated, **self._report})
         elif updated:
             await tx.execute(deliveries.DISCARD, {"delivery_nos": updated})
         self._to_insert |= {row["event_id"]: row for row in await sql.take_out(tx, edited[Edit.RENUMBER])}
@@ -142,6 +149,7 @@ class _Recorder:
                 "attempt_budget": self._subscription.attempt_budget,
                 "epoch": 0,
                 "spent": Spent.NO.value,
+                "discard_reported": False,
             }
         return added
 
@@ -157,11 +165,12 @@ class _Recorder:
         # Checkpoints and replays rely on `created_at` following the numbers.
         row = row | {"state": self._wanted.value, "created_at": now, "updated_at": now}
         if self._wanted is DeliveryState.ACKED:
-            return row | {"acked_at": now, "cause": self._cause or row["cause"]}
+            return row | {"acked_at": now} | {name: said for name, said in self._report.items() if said is not None}
         if self._wanted is DeliveryState.DISCARDED:
-            return row
+            return row | {"discarded_at": now}
         return row | {
             "state": DeliveryState.LEASED.value,
+            "held_epoch": row["epoch"],
             "spent": Spent.DELAYED_UNSTARTED.value,
             "consumer_id": None,
             "lease_until": now + timedelta(seconds=HELD_LEASES * self._platform.limits.delivery_lease_s),
@@ -170,4 +179,4 @@ class _Recorder:
 
     async def _audit_discard(self, delivery_id: str, attempts: int) -> None:
         if self._wanted is DeliveryState.DISCARDED:
-            await audit.note(self._tx, self._caller, gaps.DISCARD_ACTION, delivery_id, {"attempts": attempts})
+            await audit.note(self._tx, self._caller, DISCARD, delivery_id, {"attempts": attempts})

@@ -17,7 +17,7 @@ from orbit.protocol.http.replay import EventTexts, Gap, RemovedEvents, ReplayEnt
 from orbit.protocol.json.values import format_time, parse_counter, parse_id, parse_time
 from orbit.server.decide.gap import OpenGap, open_gap
 from orbit.server.records import replay as sql
-from orbit.server.records.gaps import read_changes
+from orbit.server.records.gaps import read_gaps
 from orbit.server.records.retention import NEXT_APPLICATION
 from orbit.server.services.access import require
 from orbit.server.services.events.subscriptions import load
@@ -123,7 +123,7 @@ async def removed(platform: Platform, caller: Caller, subscription_id: str) -> R
 
 async def open_reader(platform: Platform, tx: Transaction, caller: Caller, subscription_id: str) -> Reader:
     subscription = await load(tx, caller, subscription_id)
-    gap = open_gap(await read_changes(tx, subscription_id))
+    gap = open_gap(await read_gaps(tx, subscription_id))
     viewer = {
         "gap_since": gap and gap.since,
         "subscription_id": subscription_id,

@@ -91,8 +91,8 @@ async def create(
         if closed_id is None:
             owner = {"namespace_id": caller.namespace_id, "application_id": caller.application_id}
             row = {"subscription_id": subscription_id, **owner, "queue_id": request.queue_id, **settings}
-            initial = {"enabled": True, "created_at": now, "updated_at": now, "binding": None, "earlier_names": None}
-            await tx.execute(sql.INSERT, row | initial)
+            initial = {"enabled": True, "created_at": now, "updated_at": now}
+            await tx.execute(sql.INSERT, dict.fromkeys(sql.INSERT.names) | row | initial)
         elif (closed := await load(tx, caller, closed_id, lock=True)).closed:
             await gaps.reopen(tx, caller, closed, settings, platform.limits.transaction_s)
         await tx.execute(queues.COUNT_SUBSCRIPTION, {"id": request.queue_id})
@@ -220,7 +220,7 @@ def shown(row: SubscriptionRow) -> Subscription:
         subscription_id=row.subscription_id,
         queue_id=row.queue_id,
         event_types=list(row.event_types),
-        enabled=row.enabled and not row.closed,  # an older node may have resumed it
+        enabled=row.enabled,
         window=row.window_size,
         attempt_budget=row.attempt_budget,
         created_at=format_time(row.created_at),

@@ -27,7 +27,7 @@ from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time, new_id
 from orbit.server.decide import recovery as decide
 from orbit.server.offload import offload
-from orbit.server.records.keys import labels_of, missing_columns
+from orbit.server.records.keys import labels_of
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services import audit
 from orbit.server.services.operations import Operation, once
@@ -92,7 +92,6 @@ async def retry(
         ledger = await Ledger.open(tx, platform.wake, caller.queue_id)
         row = read.owned(caller, await ledger.lock_task(task_id))
         decide.retry(TaskState(row["state"]))
-        row |= await missing_columns(tx, row)
         await ledger.create(
             NewTask(
                 task_id=made,

@@ -93,7 +93,7 @@ REPLAY: Final = (
         name="endGap",
         summary="Stop listing the events that the subscription has missed while it was closed.",
         permission=Permission.EVENTS_CONSUME,
-        handler=lambda call: closing.end_gap(call.platform, call.caller, call.id, call.request.number),
+        handler=lambda call: closing.end_gap(call.platform, call.caller, call.id, call.request),
         request=EndGap,
         response=Subscription,
     ),

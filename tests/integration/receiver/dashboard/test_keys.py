@@ -8,9 +8,8 @@ import pytest
 from msgspec import Raw
 
 from orbit.mysql.statement import Statement
-from orbit.sdk import Credentials, Event, HTTPError, OrbitClient, Secret, TaskState
+from orbit.sdk import Credentials, HTTPError, OrbitClient, Secret
 from orbit.server.records import browse
-from orbit.server.records.keys import ORIGIN
 from orbit.server.records.task_reads import BY_KEY
 from receiver.core.records.event_sql import CREATE_KEY_INDEX, IDS_BY_KEY
 from receiver.core.settings import load_consume_settings
@@ -106,27 +105,6 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
             await search(inbox)
 
 
-async def test_tasks_of_an_older_node_get_their_key_also_after_several_retries(client, platform_dsn):
-    async def as_an_older_node():
-        await named_rows(platform_dsn, "UPDATE tasks SET operation_key = NULL WHERE task_id IN %s", ids)
-
-    ids = [(await client.submit("order.pay", 1, key="old")).task_id]
-    for number in range(3):
-        await as_an_older_node()
-        assert [one.task_id for one in (await client.find_tasks("old")).tasks] == ids[:1]
-        await client.cancel_task(ids[-1])
-        events = [Event.parse(bytes(one)) for one in (await client.list_events(ids[-1])).events]
-        assert [(one.key, one.retry_of) for one in events] == [("old", ids[-2] if number else None)] * 2
-        await as_an_older_node()
-        ids.append((await client.retry_task(f"again-{number}", ids[-1])).task.task_id)
-    page = await client.find_tasks("old", limit=1)
-    for rest in (
-        await client.find_tasks("old", after=page.next),
-        await client.find_tasks("old", state=TaskState.WAITING),
-    ):
-        assert [one.task_id for one in rest.tasks] == ids[-1:]
-
-
 async def test_labels_are_bounded_and_part_of_the_content(client):
     for labels in ({str(n): "" for n in range(9)}, {"a": "x" * 129}, {"a b": ""}, {"a": 1}, ["a"]):
         with pytest.raises(HTTPError) as refused:
@@ -154,10 +132,10 @@ async def test_keys_are_found_without_a_scan(client, receiver, platform_dsn):
         return (await receiver.lane(dsn).read(lambda tx: tx.fetch(explain, values), budget_s=10))[0][0]
 
     assert "lookup on receiver_inbox using by_key" in await plan(receiver.dsns.run, IDS_BY_KEY)
-    for statement in (browse.KEYED, BY_KEY, ORIGIN):
+    for statement in (browse.KEYED, BY_KEY):
         found = await plan(platform_dsn, statement)
-        assert re.search("ix_tasks_key|ix_operations_resource", found), found
-        assert not re.search(r"scan on (t|o|tasks|operations)\b", found), found
+        assert "ix_tasks_key" in found
+        assert not re.search(r"scan on (t|tasks)\b", found), found
 
 
 async def test_the_recipes_find_failures_and_late_commits(receiver):

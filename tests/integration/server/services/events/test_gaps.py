@@ -16,8 +16,9 @@ from orbit.sdk import (
     OrbitClient,
     ReplaySource,
 )
-from orbit.server.records import recording
+from orbit.server.records import gaps, recording
 from orbit.server.records import replay as sql
+from orbit.server.records.deliveries import MISSED_AMONG
 from orbit.server.services.events import closing, replay
 from tests.integration.receiver.core.commands.test_permissions import CONSUME, narrow
 from tests.integration.server.services.events.test_closing import client, no_discarding  # noqa: F401 - fixtures
@@ -154,6 +155,17 @@ async def test_an_ended_gap_does_not_come_back_with_the_next(shop, result):
     assert await shop.missed() == [missed]
 
 
+async def test_each_gap_keeps_how_it_ended(shop, platform_dsn):
+    for closings, fetched in ((2, True), (1, False), (1, None)):
+        for _ in range(closings):
+            await shop.close()
+            await shop.subscribe()
+        await shop.orbit.end_gap(shop.id, (await shop.gap()).number, fetched=fetched)
+
+    query = "SELECT ending FROM subscription_gaps WHERE subscription_id = %s AND ended_at IS NOT NULL ORDER BY number"
+    assert await admin.sql(platform_dsn, query, shop.id) == [("FETCHED",), ("FETCHED",), ("GIVEN_UP",), (None,)]
+
+
 @pytest.mark.parametrize(
     ("receiver", "is_reopened"),
     [
@@ -214,8 +226,8 @@ async def test_nothing_is_owed_to_a_closed_subscription(shop, result):
 
 @pytest.mark.parametrize(
     "statement",
-    [sql.HELD, sql.MISSED, sql.OF_TASKS, sql.VISIBLE_TASKS, recording.OF_EVENTS],
-    ids=["held", "missed", "of tasks", "visible", "of events"],
+    [sql.HELD, sql.MISSED, sql.OF_TASKS, sql.VISIBLE_TASKS, recording.OF_EVENTS, gaps.READ, MISSED_AMONG],
+    ids=["held", "missed", "of tasks", "visible", "of events", "gaps", "missed among"],
 )
 async def test_no_statement_scans_a_table(shop, result, api, platform_dsn, statement):
     event_ids = [await result() for _ in range(30)]
@@ -223,7 +235,7 @@ async def test_no_statement_scans_a_table(shop, result, api, platform_dsn, state
     await shop.subscribe()
     given = {"subscription_id": shop.id, "queue_id": api.queue_id, "application_id": HERE, "gap_since": "2020-01-01"}
     given |= {"event_types": ["task.cancelled"], "event_ids": event_ids[:2], "task_ids": [HERE, ELSEWHERE]}
-    given |= {"number": 0, "page": 10, "most": 10}
+    given |= {"number": 0, "page": 10, "most": 10, "delivery_nos": [1, 2]}
     text = statement.sql({name: given[name] for name in statement.names}).decode()
 
     plan = await admin.named_rows(platform_dsn, f"EXPLAIN FORMAT=TRADITIONAL {text}")

@@ -36,12 +36,12 @@ async def test_a_checkpoint_sees_a_stored_retry(shop, result, platform_dsn, stat
     checkpoint = await checkpoint_behind_all(shop, result, platform_dsn)
 
     for _ in range(2):
-        recorded = await shop.orbit.record_events(shop.id, [event_id], DeliveryState.ACKED, cause="discarded")
+        recorded = await shop.orbit.record_events(shop.id, [event_id], DeliveryState.ACKED, after_discard=True)
         assert recorded.delivery_ids == {event_id: before["delivery_id"]}
 
     assert (await shop.orbit.list_acknowledged(shop.id, checkpoint)).event_ids == [event_id]
     (delivery,) = (await shop.orbit.list_deliveries(shop.id, event_ids=[event_id])).deliveries
-    assert (delivery.state, delivery.cause) == (DeliveryState.ACKED, "discarded")
+    assert (delivery.state, delivery.stored_after_discard) == (DeliveryState.ACKED, True)
 
 
 async def test_a_checkpoint_sees_an_acknowledgement_after_a_discard(shop, result, platform_dsn):
