@@ -80,8 +80,9 @@ def find_refusal(visible: Mapping[str, VisibleTable], writes: Collection[str], a
         version, name = missing[0]
         return (
             f"this release needs version {STEPS[-1].version} of the receiver's tables, but the account only sees"
-            f" version {version - 1}, which lacks {name}. If a backup is being restored, wait until that is over. If"
-            f" the table exists, have an administrator run `{grant}`. Otherwise, run: receiver migrate"
+            f" version {version - 1}, which lacks {name}. If a backup is being restored, wait until that is over, and"
+            " run `receiver replay --missing`. Otherwise, run `receiver migrate`. If the table exists, as an"
+            f" administrator run: {grant}"
         )
     for name, table in visible.items():
         needed = _WRITING if name in writes else _READING

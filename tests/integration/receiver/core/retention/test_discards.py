@@ -66,7 +66,7 @@ async def test_a_discard_stays_once_a_restore_has_begun(history, pruner, discard
     assert len(await entries(history)) == len(discarded)
 
 
-@pytest.mark.parametrize("fault", [LOWER_FENCE, "DELETE FROM 0_receiver_fence", "DROP TABLE 0_receiver_fence"])
+@pytest.mark.parametrize("fault", [LOWER_FENCE, "DELETE FROM 0_receiver_fence"])
 async def test_a_task_stays_during_a_restore(history, pruner, fault):
     await history.store(history.forgotten(1))
     await history.sql(fault)

@@ -52,7 +52,7 @@ async def test_without_select_on_revocations_the_start_is_refused_until_its_advi
     assert (refused.code, "receiver_revocations" in refused.said[-1]) == (1, True)
     assert [row["attempts"] for row in await deliveries(platform_dsn, variables["ORBIT_SUBSCRIPTION_ID"])] == [0]
 
-    grant = refused.said[-1][refused.said[-1].index("GRANT ") :].partition("`. Otherwise")[0]
+    grant = refused.said[-1][refused.said[-1].index("GRANT ") :]
     await receiver.sql(grant)
     assert not await check_tables_of(run, writes=ALL_TABLES)
 
