@@ -89,9 +89,11 @@ def init() -> None:
 def migrate() -> None:
     """Bring the tables to the version of this receiver.
 
-    Run this after an upgrade. Receivers can keep running, including older ones. It is safe to repeat, even after an
-    interruption. The account needs the privileges CREATE and SELECT. It also upgrades an embedded Orbit, which needs
-    ALTER and INDEX too.
+    Run this after an upgrade. Receivers can keep running, including those of the last release. It is safe to repeat,
+    even after an interruption. The account needs the privileges CREATE and SELECT. It also upgrades an embedded Orbit,
+    which needs ALTER and INDEX too.
+
+    A missing index is added, which needs INDEX. Without that, the command fails and prints the statement.
 
     If a table was altered so that events no longer fit, the command fails and reports the difference.
     """

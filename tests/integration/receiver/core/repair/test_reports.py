@@ -164,5 +164,5 @@ async def test_no_repair_runs_during_a_restore(shop, failed, fence):
         answer = await shop.run(command, variables)
         assert (answer.code, "receiver replay --missing" in str(answer.said)) == (1, True), answer
 
-    assert (await shop.run("verify --platform --ignore event_refused")).code == (fence == "paused")
+    assert (await shop.run("verify --platform --ignore event_refused")).code == (fence in {"paused", "dropped"})
     assert (await back_up(shop), await state_in_orbit(shop)) == (before, "LEASED")
