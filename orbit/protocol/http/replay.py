@@ -65,7 +65,7 @@ class ReplayPage(Page, frozen=True, kw_only=True):
 
 
 class ReadEvents(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """POST /v1/subscriptions/{subscription_id}/events/read and /events/replayed."""
+    """POST /v1/subscriptions/{subscription_id}/events/read."""
 
     event_ids: Annotated[list[Id], Meta(min_length=1, max_length=READ_MAX)]
 
@@ -83,12 +83,6 @@ class RemovedEvents(Struct, frozen=True, kw_only=True):
     """GET /v1/subscriptions/{subscription_id}/removed: the last acknowledged events that retention has removed."""
 
     entries: list[ReplayEntry]
-
-
-class Replayed(Struct, frozen=True, kw_only=True):
-    """The answer to POST /v1/subscriptions/{subscription_id}/events/replayed. `added` events had no delivery yet."""
-
-    added: int
 
 
 class RecordEvents(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

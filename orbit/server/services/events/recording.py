@@ -13,7 +13,7 @@ from msgspec import UNSET
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events.delays import parse_cause
 from orbit.protocol.http.permissions import Permission
-from orbit.protocol.http.replay import RecordedEvents, RecordEvents, Replayed
+from orbit.protocol.http.replay import RecordedEvents, RecordEvents
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.protocol.json.values import new_id
 from orbit.server.decide.delivery import OVER, Facts, Spent
@@ -66,22 +66,6 @@ async def record(platform: Platform, caller: Caller, subscription_id: str, reque
     return await platform.write(work)
 
 
-async def note_replayed(platform: Platform, caller: Caller, subscription_id: str, event_ids: list[str]) -> Replayed:
-    """Give events without a delivery an acknowledged one, and leave the others alone."""
-    require(caller, Permission.TASKS_READ)
-    distinct_ids = list(dict.fromkeys(event_ids))
-
-    async def work(tx: Transaction) -> Replayed:
-        subscription = await load(tx, caller, subscription_id, lock=True)
-        recorder = _Recorder(platform, tx, caller, subscription, DeliveryState.ACKED)
-        _, without_delivery = await recorder.find(distinct_ids)
-        added = recorder.add(without_delivery)
-        await recorder.insert(distinct_ids)
-        return Replayed(added=len(added))
-
-    return await platform.write(work)
-
-
 class _Recorder:
     """The steps of one transaction, in this order: `find`, `change`, `add` and `insert`."""
 
@@ -93,8 +77,8 @@ class _Recorder:
         subscription: SubscriptionRow,
         wanted: DeliveryState,
         *,
-        cause: str | None = None,
-        after_discard: bool = False,
+        cause: str | None,
+        after_discard: bool,
     ) -> None:
         self._platform, self._tx, self._caller = platform, tx, caller
         self._subscription = subscription

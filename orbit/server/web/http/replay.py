@@ -13,7 +13,6 @@ from orbit.protocol.http.replay import (
     RecordedEvents,
     RecordEvents,
     RemovedEvents,
-    Replayed,
     ReplayPage,
     ReplaySource,
 )
@@ -64,16 +63,6 @@ REPLAY: Final = (
         handler=lambda call: replay.read(call.platform, call.caller, call.id, call.request.event_ids),
         request=ReadEvents,
         response=EventTexts,
-    ),
-    Endpoint(
-        method="POST",
-        path="/v1/subscriptions/{subscription_id}/events/replayed",
-        name="noteReplayed",
-        summary="Record events from before the subscription as acknowledged. This also needs tasks:read.",
-        permission=Permission.EVENTS_CONSUME,
-        handler=lambda call: recording.note_replayed(call.platform, call.caller, call.id, call.request.event_ids),
-        request=ReadEvents,
-        response=Replayed,
     ),
     Endpoint(
         method="POST",

@@ -119,7 +119,6 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "listDeliveries": Asked(),
     "listReplay": Asked(),
     "readEvents": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
-    "noteReplayed": Asked(body=lambda _: {"event_ids": ["0" * 32]}),
     "recordEvents": Asked(body=lambda _: {"event_ids": ["0" * 32], "state": "ACKED"}),
     "endGap": Asked(body=lambda _: {"number": 1}),
     "listRemoved": Asked(),

@@ -42,7 +42,6 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
         ("GET", "/v1/schedules"),
         *((method, "/v1/schedules/{name}") for method in ("PUT", "GET", "DELETE")),
         *(("POST", f"/v1/schedules/{{name}}/{action}") for action in ("pause", "resume", "run")),
-        ("POST", "/v1/subscriptions/{subscription_id}/events/replayed"),
         ("POST", "/v1/subscriptions/{subscription_id}/events/record"),
         ("POST", "/v1/subscriptions/{subscription_id}/gap/end"),
         ("GET", "/v1/subscriptions/{subscription_id}/removed"),
