@@ -10,6 +10,8 @@ from receiver.core.records.migrate import STEPS
 from receiver.core.records.schema import SHAPES, metadata
 from receiver.core.setup import StartRefused
 from receiver.core.setup.tables import ALL_TABLES, check_tables_of
+from tests.support.database import admin
+from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.process import ReceiverProcess, cancelled_task, deliveries, message, outcome
 
 HANDLER = {"RECEIVER_HANDLER": "tests.support.receiver.handlers.shop_handler:on_result"}
@@ -109,6 +111,20 @@ async def test_a_handler_does_not_start_without_a_patch_that_guards_its_writes(v
     with pytest.raises(StartRefused, match="missing await"):
         async with Receiver(variables=variables | HANDLER):
             pass
+
+
+async def test_no_delivery_is_taken_before_the_fence_is_raised(variables, receiver, api, platform_dsn):
+    await cancelled_task(api)
+    async with admin.session(receiver.dsns.admin) as other:
+        await other.sql("BEGIN")
+        await other.sql("INSERT INTO 0_receiver_fence VALUES (%s, %s, NOW(), 0)", NAME, api.queue_id)
+        async with ReceiverProcess("consume", variables=variables) as process:
+            await process.logged(lambda line: line.get("errno") == 1205 and line.get("probes") == 2)
+            assert [row["attempts"] for row in await deliveries(platform_dsn, variables["ORBIT_SUBSCRIPTION_ID"])] == [
+                0
+            ]
+            await other.sql("ROLLBACK")
+            await process.logged(outcome("applied"))
 
 
 async def test_a_node_of_an_earlier_release_is_refused(ran, variables, api, monkeypatch):
