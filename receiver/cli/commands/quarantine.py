@@ -57,6 +57,7 @@ from receiver.core.restore.deliveries import (
     list_tried_deliveries,
 )
 from receiver.core.settings import load_consume_settings, load_settings
+from receiver.core.setup.node import check_node
 from receiver.core.setup.startup import check_essentials
 
 if TYPE_CHECKING:
@@ -307,6 +308,7 @@ async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery
     """Discard in Orbit what the quarantine has already discarded. If that fails, return a message for the user."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
+            await check_node(client)
             for attempt in range(1 + _DISCARD_RETRY_S):
                 await asyncio.sleep(1 if attempt else 0)
                 if not (delivery_ids := await results.discard_in_orbit(client, quarantine, delivery_ids)):

@@ -10,13 +10,7 @@ from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configure_logging
-from orbit.sdk import (
-    HTTPError,
-    OrbitClient,
-    OrbitError,
-    Subscription,
-    TransportError,
-)
+from orbit.sdk import OrbitClient, OrbitError, Subscription
 from orbit.sdk.task_ids import has_orbit_form
 from orbit.terminal.lines import word
 from orbit.terminal.printer import Printer
@@ -26,7 +20,6 @@ from receiver.core.command.inspection import (
     open_tables,
 )
 from receiver.core.command.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
-from receiver.core.consume.subscription import UNAVAILABLE_STATUSES
 from receiver.core.fatal_errors import explain_error
 from receiver.core.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.core.inbox.store import Store
@@ -39,7 +32,9 @@ from receiver.core.restore.fence import Fence
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.admission import Admission
 from receiver.core.setup.binding import check_binding
+from receiver.core.setup.node import is_outage
 from receiver.core.setup.startup import check_at_start
+from receiver.core.setup.tables import ALL_TABLES, check_tables
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -127,6 +122,7 @@ async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[tuple[Quarant
     """Check the database, its binding and its fence, and yield a store that goes on checking them."""
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
+        await check_tables(lane, writes=ALL_TABLES)
         subscription = await _check_binding(lane, settings)
         fence = await Fence.joined(lane, settings.scope)
         admission = Admission(settings, fence.require, fence.check_server)
@@ -160,8 +156,8 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
         async with OrbitClient(settings.url, settings.credentials) as client:
             await check_binding(client, lane, settings)
             return await client.get_subscription(settings.subscription_id)
-    except (TransportError, HTTPError) as error:
-        if isinstance(error, HTTPError) and error.status not in UNAVAILABLE_STATUSES:
+    except OrbitError as error:
+        if not is_outage(error):
             raise
         # A repair must not wait for Orbit, so only the database's own records are checked. That is enough, because the
         # events are in this receiver's quarantine, and so were delivered to this name and database.

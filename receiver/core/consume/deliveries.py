@@ -155,7 +155,7 @@ def _exception_for_sdk(decision: Release | Pause) -> Exception:
     if decision.delay_s is None:
         return decision.error  # an ordinary exception uses an attempt, and the event comes again when its lease ends
     if isinstance(decision.error, Discarded):
-        return RetryLater(decision.delay_s, started=decision.uses_attempt, cause="discarded", discarded=True)
+        return RetryLater(decision.delay_s, started=decision.uses_attempt, discarded=True)
     return RetryLater(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
 
 

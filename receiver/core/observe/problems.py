@@ -41,12 +41,6 @@ _REFUSED_IN_REPLAY_ADVICE: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
 )
-NO_QUARANTINE: Final = Problem(
-    source="database",
-    title="There is no quarantine, so refused events are only logged",
-    advice="To create it, run:",
-    command="receiver migrate",
-)
 _PAUSED: Final = Problem(
     source="database",
     title="The receiver has paused, because a backup is being restored",
@@ -68,7 +62,7 @@ def find_problems(
     gone: int = 0,
     gap: GapReport | None = None,
     doubt_s: float = 0.0,
-    storing: bool | None = False,
+    storing: bool = False,
     mistakes: Iterable[RecordedMistake] = (),
     paused: bool = False,
     of_features: Iterable[Problem] = (),
@@ -84,7 +78,7 @@ def find_problems(
     gone          the number of lost events that Orbit has removed too, so that they cannot be replayed
     gap           what the subscription has missed while it was closed
     doubt_s       the age of the oldest unconfirmed COMMIT
-    storing       whether an event was stored a moment ago, or None if that is not known
+    storing       whether an event was stored a moment ago
     mistakes      recorded misuses that can double or lose rows, such as a handler's write outside of its transaction
     paused        whether a receiver waits for the end of a restore
     of_features   the problems that features have found
@@ -252,7 +246,7 @@ def _mistake_problem(recorded: RecordedMistake) -> Problem:
 
 
 def _waiting_deliveries_problems(
-    backlog: Backlog, subscription_id: str, refused: int, *, is_explained: bool, storing: bool | None
+    backlog: Backlog, subscription_id: str, refused: int, *, is_explained: bool, storing: bool
 ) -> Iterator[Problem]:
     """Yield the problems of deliveries that wait without a known cause of failure.
 
@@ -260,7 +254,7 @@ def _waiting_deliveries_problems(
     no event is stored, so the deliveries' age is not reported.
     """
     # Without a receiver, its earlier tries are not what an operator must hear of.
-    is_not_storing = backlog.is_sent_in_vain and storing is False and not (is_explained or backlog.is_unattended)
+    is_not_storing = backlog.is_sent_in_vain and not storing and not (is_explained or backlog.is_unattended)
     if len(backlog.again) > refused and not (is_not_storing and backlog.enabled):
         yield Problem(
             source="Orbit",
@@ -286,7 +280,7 @@ def _waiting_deliveries_problems(
             command=f"orbit sub resume {subscription_id}",
             section="OrbitDeliveriesWait",
         )
-    elif backlog.is_unattended and storing is False and not is_explained:
+    elif backlog.is_unattended and not storing and not is_explained:
         yield Problem(
             source="receiver",
             title="Results wait, and no receiver takes them",

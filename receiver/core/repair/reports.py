@@ -18,7 +18,6 @@ from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from orbit.sdk import DeliveryState, ErrorCode, HTTPError, OrbitError
-from receiver.core.quarantine.refusal import DISCARDED
 from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.restore.deliveries import delivery_pages, find_deliveries, record_events
@@ -52,10 +51,13 @@ async def report_stored(
     """Have the events of these entries acknowledged. Return the entries that the loss check will not cover."""
     were_discarded = await quarantine.ever_discarded(event_of_entry.values())
     recorded: set[str] = set()
-    # The cause tells the loss check that a discard in a backup is outdated; see `find_retried`.
-    for event_ids, cause in ((set(event_of_entry.values()) - were_discarded, None), (were_discarded, DISCARDED)):
-        delivery_ids = await record_events(client, subscription_id, sorted(event_ids), DeliveryState.ACKED, cause=cause)
-        recorded.update(delivery_ids or ())
+    # `after_discard` tells the loss check that a discard in a backup is outdated; see `find_retried`.
+    for event_ids, after_discard in ((set(event_of_entry.values()) - were_discarded, False), (were_discarded, True)):
+        recorded.update(
+            await record_events(
+                client, subscription_id, sorted(event_ids), DeliveryState.ACKED, after_discard=after_discard
+            )
+        )
     return {delivery_id for delivery_id, event_id in event_of_entry.items() if event_id not in recorded}
 
 
@@ -136,5 +138,5 @@ async def _report_stored_among(
         await check_binding(client, lanes, settings)
     except BindingRefused:
         return  # the subscription has got another receiver since the start
-    if await record_events(client, settings.subscription_id, sorted(stored), DeliveryState.ACKED, cause=DISCARDED):
+    if await record_events(client, settings.subscription_id, sorted(stored), DeliveryState.ACKED, after_discard=True):
         _log.info("stored results reported", count=len(stored))

@@ -120,7 +120,6 @@ def test_results_that_are_sent_in_vain_are_one_problem_unless_others_are_stored(
     (found,) = find_problems({}, None, in_vain._replace(again=[ID], overdue_s=1000.0), ID)
     assert (found.urgent, found.section) == (True, "ReceiverCannotStore")
     assert find_problems({}, None, in_vain, ID, storing=True) == []
-    assert find_problems({}, None, in_vain, ID, storing=None) == []
     assert [one.source for one in find_problems({"outage": "a reason"}, None, in_vain, ID)] == ["receiver: outage"]
 
 
