@@ -17,6 +17,7 @@ from receiver.core.records import quarantine as table
 from receiver.core.records import view_sql
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair.discards import discard_events
+from receiver.core.setup.names import ReceiverNames, take_over_refused
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
@@ -243,3 +244,14 @@ async def test_a_requested_retry_keeps_the_history(receiver: ReceiverDatabase, i
     await quarantine.request_retry([one])
     await quarantine.end_request(one)
     assert await history() == (5, 5, False)
+
+
+@pytest.mark.oceanbase
+async def test_a_request_follows_its_entry_to_a_new_name(receiver: ReceiverDatabase) -> None:
+    quarantine, refused = opened(receiver), conflict(1)
+    await quarantine.keep(refused)
+    await quarantine.request_retry([refused.delivery_id])
+    names = ReceiverNames("renamed", (NAME,))
+    await quarantine.lane.run(lambda tx: take_over_refused(tx, QUEUE, names), budget_s=DEADLINE_S)
+    renamed = opened(receiver, consumer_name="renamed")
+    assert [found async for found in renamed.requested_retries()] == [refused.delivery_id]
