@@ -50,7 +50,9 @@ def to_utf8(data: bytes) -> bytes:
 
 def without_byte_order_mark(text: AnyStr) -> AnyStr:
     """For UTF-8 that another program has taken from a file, as `$(cat a)` and `cat a b` do."""
-    return text.removeprefix(BYTE_ORDER_MARK if isinstance(text, str) else BYTE_ORDER_MARK.encode())
+    if isinstance(text, str):
+        return text.removeprefix(BYTE_ORDER_MARK)
+    return text.removeprefix(codecs.BOM_UTF8)
 
 
 def refusal(path: str | os.PathLike[str], status: os.stat_result, *, user: int) -> str | None:

@@ -250,19 +250,18 @@ async def _exchange(
 ) -> None:
     task = asyncio.current_task()
     assert task is not None
+    request: Request | None
     try:
         method, request = await _read_request(reader, takes_forms=takes_forms)
     except h11.RemoteProtocolError as error:
-        refusal, limit_s = plain(HTTPStatus(error.error_status_hint)), EXCHANGE_S
-    else:
-        refusal, limit_s = None, limits_s.get(request.path, EXCHANGE_S)
-    async with asyncio.timeout(limit_s):
-        if refusal is not None:
-            page, with_body = refusal, True
+        method, request, refusal = "GET", None, HTTPStatus(error.error_status_hint)
+    async with asyncio.timeout(EXCHANGE_S if request is None else limits_s.get(request.path, EXCHANGE_S)):
+        if request is None:
+            page = plain(refusal)
         else:
             slots.busy(task)
-            page, with_body = await _page(method, request, answer), method != "HEAD"
-        await _send(writer, page, with_body=with_body)
+            page = await _page(method, request, answer)
+        await _send(writer, page, with_body=method != "HEAD")
         slots.idle(task)
         # The client closes first. Closing here while it still sends would reset the connection before it can read.
         while await reader.read(HEAD_BYTES):  # noqa: ASYNC110 - slows down a client that never stops
