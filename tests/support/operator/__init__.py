@@ -1,7 +1,8 @@
 """A model of an operator, who repairs at random, and in the end follows the product's advice.
 
 A *history* is a text such as `backup; fail; discard 0; fix; retry 0 --include-discarded; restore`. It is played on a
-real MySQL, with a separate Orbit and a receiver whose handler inserts one row for each result.
+real MySQL, with a separate Orbit and a receiver whose handler inserts one row for each result. With a release
+beside it, a history also deploys in both directions, and the release's processes are held to the same rules.
 
 | module      | what it does                                                          |
 | ----------- | --------------------------------------------------------------------- |

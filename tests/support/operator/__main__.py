@@ -31,14 +31,16 @@ say = partial(print, flush=True)
 @click.option("--count", default=100, help="The number of seeds.")
 @click.option("--steps", default=25, help="The length of each history.")
 @click.option("--jobs", default=4, help="How many histories are played at once.")
-@click.option("--beside", metavar="COMMIT", help="The newest release, for the processes of every fourth history.")
+@click.option("--beside", metavar="COMMIT", help="The newest release, for some processes of the mixed histories.")
+@click.option("--mixed", default=4, metavar="N", help="With --beside, every Nth history is mixed.")
 @click.option("--code", default=str(ROOT), metavar="COMMIT_OR_PATH", help="The product; by default this checkout.")
 @click.option("--shrink", "shrunk", default=1, help="How many histories are shrunk for each kind of failure.")
 @click.option("--history", "given", multiple=True, help="Play these steps instead of seeds, and print all output.")
-def main(*, first, count, steps, jobs, beside, code, shrunk, given):
+def main(*, first, count, steps, jobs, beside, mixed, code, shrunk, given):
     """Let an operator repair at random, and check that each result has one row in the end."""
     histories = {f"history {number}": parse(text) for number, text in enumerate(given)} or {
-        f"seed {seed}": generate(seed, steps, can_mix=bool(beside)) for seed in range(first, first + count)
+        f"seed {seed}": generate(seed, steps, is_mixed=bool(beside) and seed % mixed == 0)
+        for seed in range(first, first + count)
     }
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # or the nodes and receivers would stay
     os.environ[CACHE_VARIABLE] = str(cache_in_memory(cache_root(os.environ)))

@@ -1,5 +1,6 @@
 """The two databases of a history. A backup is a copy of all rows, because mysqldump and CREATE TABLE are slow."""
 
+import re
 from contextlib import contextmanager
 from typing import NamedTuple
 
@@ -10,13 +11,21 @@ from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 
 
+class Table(NamedTuple):
+    """A table in a backup. `columns` lists those that are stored, as SQL."""
+
+    definition: str
+    columns: str
+    rows: list[tuple]
+
+
 class Database:
     """An open database. `dsn` is the product's account."""
 
     def __init__(self, dsn, cursor):
         self.dsn = dsn
         self._cursor = cursor
-        self._columns = {}
+        self._tables = {}
 
     def sql(self, text, *values):
         self._cursor.execute(text, values or None)
@@ -34,23 +43,46 @@ class Database:
     def column(self, text, *values):
         return [value for (value,) in self.sql(text, *values)]
 
-    def definitions(self):
-        return [self.sql(f"SHOW CREATE TABLE `{table}`")[0][1] for table in self.column("SHOW TABLES")]
+    def note_migration(self):
+        """Read the tables' definitions again."""
+        stored_columns = self.sql(
+            "SELECT TABLE_NAME, GROUP_CONCAT('`', COLUMN_NAME, '`' ORDER BY ORDINAL_POSITION)"
+            " FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND GENERATION_EXPRESSION = ''"
+            " GROUP BY TABLE_NAME"
+        )
+        self._tables = {
+            name: Table(re.sub(r" AUTO_INCREMENT=\d+", "", self.sql(f"SHOW CREATE TABLE `{name}`")[0][1]), columns, [])
+            for name, columns in stored_columns
+        }
 
     def back_up(self):
-        """Return the rows by their tables, in the order of a dump."""
+        """Return the tables by their names, in the order of a dump."""
         self.sql("START TRANSACTION WITH CONSISTENT SNAPSHOT")
-        backup = {table: self.sql(f"SELECT {names} FROM `{table}`") for table, names in self._stored_columns().items()}
+        backup = {
+            name: table._replace(rows=self.sql(f"SELECT {table.columns} FROM `{name}`"))
+            for name, table in sorted(self._tables.items())
+        }
         self.sql("COMMIT")
         return backup
 
     def load(self, backup):
-        """Replace one table after the other, as a dump does."""
-        for table, rows in backup.items():
-            self.sql(f"DELETE FROM `{table}`")
-            for row in rows:
-                places = ", ".join(["%s"] * len(row))
-                self.sql(f"INSERT INTO `{table}` ({self._stored_columns()[table]}) VALUES ({places})", *row)
+        """Replace one table after the other, as a dump does. So a table that the backup lacks stays as it is."""
+        for name, table in backup.items():
+            if self._tables.get(name) == (empty := table._replace(rows=[])):
+                self.sql(f"DELETE FROM `{name}`")
+            else:
+                self.sql(f"DROP TABLE IF EXISTS `{name}`")
+                self.sql(table.definition)
+                self._tables[name] = empty
+            for row in table.rows:
+                self.sql(f"INSERT INTO `{name}` ({table.columns}) VALUES ({', '.join(['%s'] * len(row))})", *row)
+
+    def reset(self, backup):
+        """Leave nothing but the backup."""
+        for name in self._tables.keys() - backup.keys():
+            self.sql(f"DROP TABLE `{name}`")
+            del self._tables[name]
+        self.load(backup)
 
     def reset_counters(self):
         """A dump also takes AUTO_INCREMENT back, so that numbers are given again. MySQL makes 1 the next free one."""
@@ -59,17 +91,6 @@ class Database:
             " WHERE TABLE_SCHEMA = DATABASE() AND EXTRA LIKE '%auto_increment%'"
         ):
             self.sql(f"ALTER TABLE `{table}` AUTO_INCREMENT = 1")
-
-    def _stored_columns(self):
-        if not self._columns:
-            self._columns = dict(
-                self.sql(
-                    "SELECT TABLE_NAME, GROUP_CONCAT('`', COLUMN_NAME, '`' ORDER BY ORDINAL_POSITION)"
-                    " FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND GENERATION_EXPRESSION = ''"
-                    " GROUP BY TABLE_NAME ORDER BY TABLE_NAME"
-                )
-            )
-        return self._columns
 
 
 class Databases(NamedTuple):

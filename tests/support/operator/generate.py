@@ -3,15 +3,13 @@
 import random
 
 
-def generate(seed, length, *, can_mix=False):
-    """With `can_mix`, every fourth seed also deploys the old version."""
+def generate(seed, length, *, is_mixed=False):
+    """A history that `is_mixed` also deploys the old version."""
     chance = random.Random(seed)
-    is_mixed = can_mix and seed % 4 == 0
     # Leaving out whole kinds of steps lets the others meet more often.
     left_out = {name for name, share in _LEFT_OUT.items() if chance.random() < share}
-    steps = ["earlier"] * chance.choice([0, 0, 1, 2]) + ["backup early"] * (chance.random() < 0.1)
-    if is_mixed:
-        steps += chance.choice([[], ["node old"], ["receiver old"], ["node old", "receiver old"]])
+    steps = [chance.choice(["release", "release", "node old", "receiver old"])] if is_mixed else []
+    steps += ["earlier"] * chance.choice([0, 0, 1, 2]) + ["backup early"] * (chance.random() < 0.1)
     while len(steps) < length:
         weights = {name: weight for name, weight in _weights(steps, is_mixed=is_mixed).items() if name not in left_out}
         (name,) = chance.choices(list(weights), list(weights.values()))
@@ -64,8 +62,10 @@ def _weights(steps, *, is_mixed):
         "dismiss": 0.7,
         "prune": 6 if has("retention", since=["prune"]) else 1,
         "retention": 4,
-        "node": 3 * is_mixed,
+        "migrate": 3 * has("release", since=["migrate"]),
+        "node": 2 * is_mixed,
         "receiver": 3 * is_mixed,
+        "commands": 3 * is_mixed,
     }
 
 
@@ -87,5 +87,6 @@ def _with_arguments(name, chance):
         "retention": ["queue", "worker"],
         "node": ["old", "new"],
         "receiver": ["old", "new"],
+        "commands": ["old", "new"],
     }
     return f"{name} {chance.choice(choices.get(name, ['']))}".strip()

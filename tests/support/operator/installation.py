@@ -15,7 +15,10 @@ APPLICATIONS = ("shop", "other")
 
 
 class Installation:
-    """`versions` has the code under test as "new", and may have a release as "old". Threads can share it."""
+    """`versions` has the code under test as "new", and may have a release as "old". Threads can share it.
+
+    If there is a release, it installs the tables, and the new version migrates them.
+    """
 
     def __init__(self, mysql, folder, versions, stack):
         self.folder = folder
@@ -24,46 +27,47 @@ class Installation:
         self._stack = stack
         self._lock = threading.Lock()
         self._unused = queue.SimpleQueue()
+        self._backups = {}
         first = stack.enter_context(open_databases(mysql))
-        self._install(first)
-        self._definitions = [database.definitions() for database in first]
-        self._backups = [database.back_up() for database in first]
+        for version in ("old", "new"):
+            if version in versions:
+                self._install(first, version)
         self._unused.put(first)
 
     def credentials_file(self, application):
         return self.folder / f"{application}.json"
 
     @contextmanager
-    def lend_databases(self):
+    def lend_databases(self, version):
+        """Lend databases with the tables of this version."""
         try:
             databases = self._unused.get_nowait()
         except queue.Empty:
-            databases = self._copy_tables()
-        for database, backup in zip(databases, self._backups, strict=True):
-            database.load(backup)
+            with self._lock:
+                databases = self._stack.enter_context(open_databases(self._mysql))
+        for database, backup in zip(databases, self._backups[version], strict=True):
+            database.reset(backup)
         yield databases
         self._unused.put(databases)
 
-    def _copy_tables(self):
-        with self._lock:
-            databases = self._stack.enter_context(open_databases(self._mysql))
-        for database, definitions in zip(databases, self._definitions, strict=True):
-            for definition in definitions:
-                database.sql(definition)
-        return databases
+    def _install(self, databases, version):
+        dsns = {"ORBIT_MYSQL_DSN": databases.orbit.dsn.render(), "ORBIT_RECEIVER_DSN": databases.receiver.dsn.render()}
+        self._run(version, ["cmd/orbit-admin", "migrate"], dsns)
+        if self._backups:
+            self._run(version, ["cmd/receiver", "migrate"], dsns)
+        else:
+            for application in APPLICATIONS:
+                names = [f"--application={application}", "--namespace=all", "--environment=test", "--queue=orders"]
+                output = f"--output={self.credentials_file(application)}"
+                self._run(version, ["cmd/orbit-admin", "bootstrap", *names, *ACCESS, output], dsns)
+            self._run(version, ["cmd/receiver", "init"], dsns)
+            databases.receiver.sql(TABLE)
+        for database in databases:
+            database.note_migration()
+        self._backups[version] = [database.back_up() for database in databases]
 
-    def _install(self, databases):
-        of_orbit = {"ORBIT_MYSQL_DSN": databases.orbit.dsn.render()}
-        self._run(["cmd/orbit-admin", "migrate"], of_orbit)
-        for application in APPLICATIONS:
-            names = [f"--application={application}", "--namespace=all", "--environment=test", "--queue=orders"]
-            output = f"--output={self.credentials_file(application)}"
-            self._run(["cmd/orbit-admin", "bootstrap", *names, *ACCESS, output], of_orbit)
-        self._run(["cmd/receiver", "init"], {"ORBIT_RECEIVER_DSN": databases.receiver.dsn.render()})
-        databases.receiver.sql(TABLE)
-
-    def _run(self, arguments, variables):
-        process = self.versions["new"].start(arguments, variables, self.folder / "installation.log").wait()
+    def _run(self, version, arguments, variables):
+        process = self.versions[version].start(arguments, variables, self.folder / "installation.log").wait()
         assert process.code == 0, process.output
 
 

@@ -3,17 +3,16 @@
 import shutil
 import tempfile
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.operator.counts import Counts
-from tests.support.operator.ledger import Failure, Ledger
+from tests.support.operator.ledger import Failure
 from tests.support.operator.output import json_lines
 from tests.support.operator.site import Site
 from tests.support.operator.steps import Operator
 
-_ENDING = ("node new", "receiver new", "fix")
+_ENDING = ("receiver new", "fix")
 """Before the advice, any upgrade is finished, and the handler works."""
 
 
@@ -33,35 +32,47 @@ def parse(history):
     return [step.strip() for step in history.split(";")]
 
 
-def play(installation, steps, *, unaudited=()):
-    """Return the outcome. The logs of the processes only stay if it has failures.
+def play(installation, steps):
+    """Return the outcome. The logs of the processes only stay if it has failures."""
+    with open_site(installation, "old" if steps[:1] == ["release"] else "new") as site:
+        return play_on(Operator(site), steps)
 
-    The `unaudited` steps come first. `status` is not checked after them, so they can use a release with other rules.
-    """
+
+@contextmanager
+def open_site(installation, version):
+    """Yield a site with the tables of this version, and its running node."""
     folder = Path(tempfile.mkdtemp(prefix="history-", dir=installation.folder))
-    ledger, counts = Ledger(), Counts()
-    with installation.lend_databases() as databases, closing(Site(installation, databases, folder)) as site:
-        try:
-            site.start_node()
-            failures = list(_find_failures(site, ledger, counts, [*unaudited, *steps], len(unaudited)))
-        except (AssertionError, TimeoutError) as error:
-            failures = [Failure("stuck", str(error))]
+    with (
+        installation.lend_databases(version) as databases,
+        closing(Site(installation, databases, folder, version)) as site,
+    ):
+        site.start_node()
+        yield site
+
+
+def play_on(operator, steps):
+    site, ledger, counts = operator.site, operator.ledger, operator.counts
+    try:
+        failures = list(_find_failures(operator, steps))
+    except (AssertionError, TimeoutError) as error:
+        failures = [Failure("stuck", str(error))]
+    site.close()
     if failures:
-        site.transcript.append(f"\nthe logs are in {folder}")
+        site.transcript.append(f"\nthe logs are in {site.folder}")
     else:
-        shutil.rmtree(folder)
+        shutil.rmtree(site.folder)
     rows = [result.rows for result in ledger.results]
     return Outcome(failures, ledger.excused, counts.checked, counts.doubted, rows, "\n".join(site.transcript))
 
 
-def _find_failures(site, ledger, counts, steps, unaudited):
-    operator = Operator(site, ledger, counts)
+def _find_failures(operator, steps):
+    site, ledger = operator.site, operator.ledger
     for number, step in enumerate((*steps, *_ENDING), start=1):
         operator.take(step)
         if surplus := list(ledger.find_surplus()):  # at once, because a later restore could hide it
             yield from surplus
             return
-        if unaudited < number <= len(steps):
+        if number <= len(steps):
             operator.auditor.check_status(has_waited=step == "wait")
         if operator.auditor.failures:
             for kind, detail in operator.auditor.failures:

@@ -23,15 +23,15 @@ _UNDER_WAY = f"""
 
 
 class Site:
-    """`code` says which version the next node, and the next receiver or command, gets."""
+    """`code` says which version the tables have, and which the next node, receiver and command get."""
 
-    def __init__(self, installation, databases, folder):
+    def __init__(self, installation, databases, folder, version):
         self.orbit_database, self.database = databases
         self.name = "first"
-        self.code = {"node": "new", "receiver": "new"}
+        self.code = dict.fromkeys(("tables", "node", "receiver", "commands"), version)
         self.transcript = []
         self._installation = installation
-        self._folder = folder
+        self.folder = folder
         self._numbers = count()
         self._port = 0
         self._node = None
@@ -50,7 +50,7 @@ class Site:
 
     def switch(self, name):
         """A file that the handler looks for."""
-        return self._folder / name
+        return self.folder / name
 
     def read_calls(self):
         """Return each call of the handler: the result's number, its error or None, and whether a receiver made it."""
@@ -65,13 +65,14 @@ class Site:
         self.switch(f"broken-{number}").write_text(error)
 
     def fix_handler(self):
-        for switch in self._folder.glob("broken-*"):
+        for switch in self.folder.glob("broken-*"):
             switch.unlink()
 
     def run(self, command, **variables):
         """Run a command of `receiver`, `orbit` or `orbit-admin`. Return its exit code and its output."""
         arguments = shlex.split(command)
-        ended = self._shells[self.code["receiver"]].run(arguments, self._settings() | variables, self._log(arguments))
+        version = self.code["tables" if arguments[1] == "migrate" else "commands"]
+        ended = self._shells[version].run(arguments, self._settings() | variables, self._log(arguments))
         self.transcript.append(f"$ {command}\n{ended.output}[exit {ended.code}]")
         assert "error: unexpected" not in ended.output, f"{command}: {ended.output}"
         return ended
@@ -79,6 +80,11 @@ class Site:
     def call(self, *arguments):
         """Run a function of `inside/calls.py`. Return whether it has changed something."""
         return self.run(shlex.join(["call", *arguments])).code == 0
+
+    def migrate(self, database):
+        ended = self.run("orbit-admin migrate" if database is self.orbit_database else "receiver migrate")
+        database.note_migration()
+        assert ended.code == 0, ended.output
 
     def start_node(self):
         node = self._node = self._start("node", ["cmd/orbit", "serve", "--listen", f"127.0.0.1:{self._port}"], {})
@@ -137,8 +143,8 @@ class Site:
 
     @property
     def is_closed(self):
-        budget = "SELECT attempt_budget FROM subscriptions WHERE subscription_id = %s"
-        return self.orbit_database.column(budget, self.subscription_id) == [0]
+        found = self.subscription_id
+        return bool(found) and self._request("GET", f"/v1/subscriptions/{found}", "shop").get("closed", False)
 
     @property
     def is_enabled(self):
@@ -147,23 +153,23 @@ class Site:
 
     def make_result(self, key, application):
         """Submit a task and cancel it, which needs no worker. Return the ids of the task and its result."""
-        credentials = json.loads(self._installation.credentials_file(application).read_text())
         task = {"handler": "book", "handler_version": "v1", "payload_version": "v1", "payload": {}}
-        answer = self._post("/v1/tasks", task | {"queue_id": credentials["queue_id"]}, credentials, key)
-        task_id = answer["task"]["task_id"]
-        self._post(f"/v1/tasks/{task_id}/cancel", {}, credentials, key)
+        task["queue_id"] = self._credentials(application)["queue_id"]
+        task_id = self._request("POST", "/v1/tasks", application, task, key)["task"]["task_id"]
+        self._request("POST", f"/v1/tasks/{task_id}/cancel", application, {}, key)
         newest = "SELECT event_id FROM events WHERE task_id = %s ORDER BY task_version DESC LIMIT 1"
         return task_id, *self.orbit_database.column(newest, task_id)
 
-    def _post(self, path, content, credentials, key):
-        headers = {
-            "Authorization": f"Bearer {credentials['token']}",
-            "Content-Type": "application/json",
-            "Idempotency-Key": key,
-        }
+    def _credentials(self, application):
+        return json.loads(self._installation.credentials_file(application).read_text())
+
+    def _request(self, method, path, application, content=None, key=None):
+        headers = {"Authorization": f"Bearer {self._credentials(application)['token']}"}
+        if content is not None:
+            headers |= {"Content-Type": "application/json", "Idempotency-Key": key}
         connection = HTTPConnection("127.0.0.1", self._port, timeout=_DEADLINE_S)
         try:
-            connection.request("POST", path, json.dumps(content), headers)
+            connection.request(method, path, None if content is None else json.dumps(content), headers)
             answer = connection.getresponse()
             text = answer.read()
         finally:
@@ -180,7 +186,7 @@ class Site:
         return version.start(arguments, self._settings() | variables, self._log(arguments))
 
     def _log(self, arguments):
-        return self._folder / f"{next(self._numbers):03}-{arguments[1]}.log"
+        return self.folder / f"{next(self._numbers):03}-{arguments[1]}.log"
 
     def _settings(self):
         return {
@@ -191,7 +197,7 @@ class Site:
             "ORBIT_RECEIVER_PRUNE_DSN": self.database.dsn.render(),
             "RECEIVER_NAME": self.name,
             "RECEIVER_HANDLER": f"{handler.__name__}:on_result",
-            "SWITCHES": str(self._folder),
+            "SWITCHES": str(self.folder),
         }
 
     def _wait(self, condition, what):

@@ -9,19 +9,20 @@ from datetime import UTC, datetime
 
 from tests.support.operator.advice import Adviser
 from tests.support.operator.audit import Auditor
-from tests.support.operator.ledger import Result
+from tests.support.operator.counts import Counts
+from tests.support.operator.ledger import Ledger, Result
 
-_BEFORE_SUBSCRIBING = ("earlier", "backup early", "node", "receiver")
+_BEFORE_SUBSCRIBING = ("earlier", "backup early", "release", "node", "receiver", "commands")
 """The first other step makes the first subscription, and starts the receiver."""
 
 
 class Operator:
-    def __init__(self, site, ledger, counts):
-        self.auditor = Auditor(site, counts)
-        self.adviser = Adviser(site, ledger, self.auditor)
-        self._counts = counts
-        self._site = site
-        self._ledger = ledger
+    def __init__(self, site):
+        self.site = site
+        self.ledger = Ledger()
+        self.counts = Counts()
+        self.auditor = Auditor(site, self.counts)
+        self.adviser = Adviser(site, self.ledger, self.auditor)
         self._has_subscribed = False
         self._backups = []
         self._orbit_backup = None
@@ -31,7 +32,7 @@ class Operator:
     def take(self, step):
         if not self._has_subscribed and not step.startswith(_BEFORE_SUBSCRIBING):
             self.subscribe()
-        self._site.transcript.append(f"\n# {step}")
+        self.site.transcript.append(f"\n# {step}")
         name, *arguments = step.split()
         getattr(self, name)(*arguments)
         self._settle()
@@ -44,47 +45,47 @@ class Operator:
             self.arrive()
 
     def arrive(self, application="shop"):
-        number = len(self._ledger.results)
+        number = len(self.ledger.results)
         self._times.append(datetime.now(UTC))
-        task_id, event_id = self._site.make_result(str(number), application)
-        self._ledger.results.append(Result(number, task_id, event_id, is_wanted=self._has_subscribed))
+        task_id, event_id = self.site.make_result(str(number), application)
+        self.ledger.results.append(Result(number, task_id, event_id, is_wanted=self._has_subscribed))
 
     def fail(self, application="shop"):
         """A result arrives for which the handler fails, until `fix`."""
-        self._site.break_handler(len(self._ledger.results))
+        self.site.break_handler(len(self.ledger.results))
         self.arrive(application)
 
     def spoil(self, position):
         """The handler begins to fail for an existing result, which a replay may then meet."""
-        if result := _choose(self._ledger.results, position):
-            self._site.break_handler(result.number)
+        if result := _choose(self.ledger.results, position):
+            self.site.break_handler(result.number)
 
     def worsen(self, position):
         """The handler begins to fail in another way for a result that it has refused."""
         if result := self._choose_refused(position):
-            self._site.break_handler(result.number, "ValueError")
+            self.site.break_handler(result.number, "ValueError")
 
     def fix(self):
-        self._site.fix_handler()
+        self.site.fix_handler()
 
     def expire(self):
         """The failed results get their last attempt."""
-        self._site.orbit_database.change(
+        self.site.orbit_database.change(
             "UPDATE deliveries SET attempts = GREATEST(attempts, attempt_budget - 1)"
             " WHERE state = 'LEASED' AND cause IS NOT NULL"
         )
-        self._site.end_delays()
+        self.site.end_delays()
 
     def wait(self):
         """Hours pass."""
         for _ in range(2):  # a loop may pause in the middle of its work
-            self._site.run_loops()
-        if self._site.is_receiving:
-            self._ledger.note_time_to_report()
-        self._site.end_delays()
-        self._site.settle()
-        if self._site.is_receiving and self._site.is_enabled:
-            self._counts.note_time_to_report()
+            self.site.run_loops()
+        if self.site.is_receiving:
+            self.ledger.note_time_to_report()
+        self.site.end_delays()
+        self.site.settle()
+        if self.site.is_receiving and self.site.is_enabled:
+            self.counts.note_time_to_report()
 
     # Refused results
 
@@ -92,97 +93,119 @@ class Operator:
         """The way is `command`, `page` or `orbit`."""
         if result := self._choose_refused(position):
             if way == "page":
-                is_done = has_effect = self._site.call("discard", result.delivery_id)
+                is_done = has_effect = self.site.call("discard", result.delivery_id)
             else:
                 command = "orbit sub discard" if way == "orbit" else "receiver quarantine discard"
-                code, output = self._site.run(f"{command} {result.delivery_id}")
+                code, output = self.site.run(f"{command} {result.delivery_id}")
                 is_done = code == 0
                 has_effect = is_done and "state=ACKED" not in output  # Orbit leaves that as it is, and says so
             if is_done:
-                self._ledger.note_discard(result, is_blind=way == "orbit")
+                self.ledger.note_discard(result, is_blind=way == "orbit")
             if has_effect:
-                self._counts.note_discard(result.number, is_only_in_orbit=way == "orbit")
+                self.counts.note_discard(result.number, is_only_in_orbit=way == "orbit")
 
     def retry(self, position, way=""):
         """The position can be `--all`. The way can be `page` or `--include-discarded`."""
         if position == "--all":
-            self._site.run("receiver quarantine retry --all")
+            self.site.run("receiver quarantine retry --all")
         elif (result := self._choose_refused(position)) and way == "page":
-            self._site.call("retry", result.delivery_id)
-            self._site.run_loops(only_frequent=True)
+            self.site.call("retry", result.delivery_id)
+            self.site.run_loops(only_frequent=True)
         elif result:
-            self._site.run(f"receiver quarantine retry {result.delivery_id} {way}")
+            self.site.run(f"receiver quarantine retry {result.delivery_id} {way}")
 
     def redeliver(self):
-        self._site.run("receiver quarantine redeliver")
+        self.site.run("receiver quarantine redeliver")
 
     # The subscription
 
     def pause(self):
-        self._site.run(f"orbit sub pause {self._site.subscription_id}")
+        self.site.run(f"orbit sub pause {self.site.subscription_id}")
 
     def resume(self):
-        self._site.run(f"orbit sub resume {self._site.subscription_id}")
+        self.site.run(f"orbit sub resume {self.site.subscription_id}")
 
     def close(self):
-        self._site.run(f"orbit sub close {self._site.subscription_id} --yes")
-        self._site.stop_receiver()  # it would end by itself, but only within 30 s
+        self.site.run(f"orbit sub close {self.site.subscription_id} --yes")
+        self.site.stop_receiver()  # it would end by itself, but only within 30 s
 
     def subscribe(self):
         """A deploy, whose script ignores what `init` prints."""
         self._has_subscribed = True
-        self._site.run("receiver init --subscribe")
-        self._site.start_receiver()
+        self.site.run("receiver init --subscribe")
+        self.site.start_receiver()
 
     def rename(self):
-        was_receiving, before = self._stop_receiver(), self._site.name
-        self._site.name = f"{before}-x"
+        was_receiving, before = self._stop_receiver(), self.site.name
+        self.site.name = f"{before}-x"
         if not self._bind():
-            self._site.name = before
+            self.site.name = before
         self._start_if(was_receiving)
 
     # Processes
 
     def start(self):
-        self._site.start_receiver()
+        self.site.start_receiver()
 
     def stop(self):
-        self._site.stop_receiver()
+        self.site.stop_receiver()
 
     def restart(self):
         self.stop()
         self.start()
 
     def kill(self):
-        self._site.stop_receiver(signal.SIGKILL)
+        self.site.stop_receiver(signal.SIGKILL)
 
     def crash(self, *step):
         """Take a step in which each process dies as soon as it has stored a result."""
-        self._site.switch("crash").touch()
+        self.site.switch("crash").touch()
         self.take(" ".join(step))
-        self._site.switch("crash").unlink()
+        self.site.switch("crash").unlink()
+
+    # Deploys. Each first deploys what the order of an upgrade puts before it. Going back has the reverse order.
+
+    def release(self):
+        """As the first step, this lets a history begin with the tables and the processes of the old version."""
+
+    def migrate(self):
+        if self.site.code["tables"] == "old":
+            self.site.code["tables"] = "new"
+            self.site.migrate(self.site.orbit_database)
+            self.site.migrate(self.site.database)
 
     def node(self, version):
         """Deploy the `old` or the `new` version of Orbit."""
-        if self._site.code["node"] != version:
+        if self.site.code["node"] != version:
+            if version == "new":
+                self.migrate()
+            else:
+                self.receiver("old")
             was_receiving = self._stop_receiver()
-            self._site.stop_node()
-            self._site.code["node"] = version
-            self._site.start_node()
+            self.site.stop_node()
+            self.site.code["node"] = version
+            self.site.start_node()
             self._start_if(was_receiving)
 
     def receiver(self, version):
         """Deploy the `old` or the `new` version of the receiver, with its commands and its page."""
-        if self._site.code["receiver"] != version:
+        self.commands(version)
+        if self.site.code["receiver"] != version:
             was_receiving = self._stop_receiver()
-            self._site.code["receiver"] = version
+            self.site.code["receiver"] = version
             self._start_if(was_receiving)
+
+    def commands(self, version):
+        """Deploy only the commands and the page, so that a receiver acts on what the other version has written."""
+        if version == "new":
+            self.node("new")
+        self.site.code["commands"] = version
 
     # Backups
 
     def backup(self, _when=""):
         """With `early`, it can be from before the first subscription."""
-        self._backups.append((self._site.database.back_up(), self._counts.snapshot()))
+        self._backups.append((self.site.database.back_up(), self.counts.snapshot(), self.site.code["tables"]))
 
     def restore(self, position="0", way="stopped"):
         """Load a backup of the receiver's database, and replay.
@@ -192,47 +215,51 @@ class Operator:
         """
         if not self._backups:
             return
-        backup, snapshot = _choose(self._backups, position)
-        was_receiving = self._site.is_receiving
+        backup, snapshot, version = _choose(self._backups, position)
+        was_receiving = self.site.is_receiving
         if way == "stopped":
-            self._site.stop_receiver()
+            self.site.stop_receiver()
         self._run_loops()  # the fence is then higher than the backup's
-        self._site.database.load({table: rows for table, rows in backup.items() if table < "receiver_"})
-        self._site.run_loops()
-        if way == "meddling" and self._site.is_receiving:
-            self._site.run("receiver quarantine retry --all")
-        self._site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
+        self.site.database.load({table: rows for table, rows in backup.items() if table < "receiver_"})
+        self.site.run_loops()
+        if way == "meddling" and self.site.is_receiving:
+            self.site.run("receiver quarantine retry --all")
+        self.site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
+        if version != self.site.code["tables"]:
+            self.site.migrate(self.site.database)
         self._observe()
-        self._counts.note_restore(snapshot)
-        self._site.run("receiver replay --missing")
+        self.counts.note_restore(snapshot)
+        self.site.run("receiver replay --missing")
         self._start_if(was_receiving)
 
     def backup_orbit(self):
-        backup = self._site.orbit_database.back_up()
-        self._orbit_backup = (backup, self._site.name, len(self._ledger.results), self._counts.snapshot())
+        backup, version = self.site.orbit_database.back_up(), self.site.code["tables"]
+        self._orbit_backup = (backup, version, self.site.name, len(self.ledger.results), self.counts.snapshot())
 
     def restore_orbit(self):
         """Follow the manual, and repeat a rename that Orbit has forgotten."""
         if self._orbit_backup is None:
             return
-        backup, name, known, snapshot = self._orbit_backup
+        backup, version, name, known, snapshot = self._orbit_backup
         was_receiving = self._stop_receiver()
-        self._site.stop_node()
-        self._site.orbit_database.load(backup)
-        self._site.orbit_database.reset_counters()
-        self._site.start_node()
-        self._ledger.note_orbit_restored(known)
-        self._counts.note_orbit_restored(snapshot)
-        if name != self._site.name:
+        self.site.stop_node()
+        self.site.orbit_database.load(backup)
+        self.site.orbit_database.reset_counters()
+        if version != self.site.code["tables"]:
+            self.site.migrate(self.site.orbit_database)
+        self.site.start_node()
+        self.ledger.note_orbit_restored(known)
+        self.counts.note_orbit_restored(snapshot)
+        if name != self.site.name:
             self._bind()
-        self._site.run("receiver replay --missing")
+        self.site.run("receiver replay --missing")
         self._start_if(was_receiving)
 
     # Other repairs
 
     def replay(self, option, position="0"):
         """`--since` and `--task` take the position of a result."""
-        results = self._ledger.results
+        results = self.ledger.results
         chosen = _choose(results, position)
         if option in {"--since", "--task"} and chosen is None:
             return
@@ -240,11 +267,11 @@ class Operator:
             option, results = f"--since {self._times[chosen.number].isoformat()}", results[chosen.number :]
         elif option == "--task":
             option, results = f"--task {chosen.task_id}", [chosen]
-        process = self._site.run(f"receiver replay {option}")
+        process = self.site.run(f"receiver replay {option}")
         if option != "--missing" and ("applied=" in process.output or process.code == -signal.SIGKILL):
-            self._ledger.note_request(results)
+            self.ledger.note_request(results)
             if "skipped events" in process.output:
-                self._ledger.note_skipped(results)
+                self.ledger.note_skipped(results)
 
     def advice(self):
         """Follow one piece of advice of `status`."""
@@ -254,46 +281,46 @@ class Operator:
         self.adviser.run("receiver dismiss", was_advised=False)
 
     def prune(self, option=""):
-        self._site.run(f"receiver prune --older-than 1d {option}")
+        self.site.run(f"receiver prune --older-than 1d {option}")
 
     def retention(self, whose="queue"):
         """Remove all that can be removed, by the retention of the `queue`, or that of a running `worker`."""
         if whose == "queue":
-            self._site.orbit_database.sql("UPDATE queues SET retention_days = 1")
-            process = self._site.run("orbit-admin prune")
+            self.site.orbit_database.sql("UPDATE queues SET retention_days = 1")
+            process = self.site.run("orbit-admin prune")
             assert process.code == 0, process.output
-            self._site.orbit_database.sql("UPDATE queues SET retention_days = NULL")
-        elif self._site.is_receiving:
-            self._site.call("retention")
+            self.site.orbit_database.sql("UPDATE queues SET retention_days = NULL")
+        elif self.site.is_receiving:
+            self.site.call("retention")
 
     def _run_loops(self):
-        self._site.run_loops()
+        self.site.run_loops()
         self._settle()
 
     def _settle(self):
-        self._site.settle()
+        self.site.settle()
         self._observe()
 
     def _observe(self):
-        self._ledger.observe(self._site)
-        self._counts.observe(self._site)
-        self._counts.note_removed({result.number for result in self._ledger.results if not result.is_in_orbit})
+        self.ledger.observe(self.site)
+        self.counts.observe(self.site)
+        self.counts.note_removed({result.number for result in self.ledger.results if not result.is_in_orbit})
 
     def _choose_refused(self, position):
         """The operator remembers each delivery that has ever failed."""
-        return _choose([result for result in self._ledger.results if result.delivery_id], position)
+        return _choose([result for result in self.ledger.results if result.delivery_id], position)
 
     def _bind(self):
-        return self._site.run("receiver bind", ORBIT_SUBSCRIPTION_ID=self._site.subscription_id).code == 0
+        return self.site.run("receiver bind", ORBIT_SUBSCRIPTION_ID=self.site.subscription_id).code == 0
 
     def _stop_receiver(self):
-        was_receiving = self._site.is_receiving
-        self._site.stop_receiver()
+        was_receiving = self.site.is_receiving
+        self.site.stop_receiver()
         return was_receiving
 
     def _start_if(self, was_receiving):
         if was_receiving:
-            self._site.start_receiver()
+            self.site.start_receiver()
 
 
 def _choose(items, position):
