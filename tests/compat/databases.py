@@ -44,6 +44,11 @@ def columns(dsn):
     return {(table, column): (default, optional) for table, column, default, optional in found}
 
 
+def indexes(dsn):
+    names = "table_name, index_name, seq_in_index, column_name, expression"
+    return set(query(dsn, f"SELECT {names} FROM information_schema.statistics WHERE table_schema = DATABASE()"))
+
+
 def broken_columns(before, after):
     """Return the columns that make a statement of the earlier version fail or store something else."""
     tables = {table for table, _ in before}

@@ -53,21 +53,17 @@ class EmbeddedShop:
         return json.loads(tree.run(self.environ, PROGRAMS / "embedded_shop.py", *steps))
 
     @contextmanager
-    def running(self, tree, *command, node=None, **variables):
-        """Run a command of `receiver` until the context ends. Its node has the code of `node`, by default its own."""
+    def running(self, tree, *command, **variables):
+        """Run a command of `receiver` until the context ends."""
         # A node could import another version than its worker has. So startup/sitecustomize.py notes which it gets.
         noted = self._folder / f"node of {tree.root.name}"
         noted.unlink(missing_ok=True)
         environ = self.environ | variables | {"SHOP_NODE": str(noted)}
-        line = self._line(("receiver", *command))
-        if node and not self._django:
-            line = ("-c", "from orbit.launch import receiver; receiver()", *command)
-        # A program imports from its folder first, and a node only from PYTHONPATH.
-        with (node or tree).start(environ, *line, folder=tree.root) as process:
+        with tree.start(environ, *self._line(("receiver", *command))) as process:
             yield process
             assert process.poll() is None, f"{command} has ended"
         assert process.returncode == 0
-        assert noted.read_text() == str((node or tree).root / "orbit/__init__.py")
+        assert noted.read_text() == str(tree.root / "orbit/__init__.py")
 
     def working(self, tree, queues, **options):
         name = "today" if tree is TODAY else "release"

@@ -33,15 +33,15 @@ def start_forks(python, preload, folder, variables):
 
 
 class Forked(ForkedPopen, ExitStack):
-    """A process whose stdin and stdout are pipes, which the end of the context closes. Its stderr is the test's."""
+    """A process whose stdin and stdout are pipes, which the end of the context closes."""
 
-    def __init__(self, address, arguments, variables, folder):
+    def __init__(self, address, arguments, variables, folder, *, with_errors):
         ExitStack.__init__(self)
         (their_stdin, our_stdin), (our_stdout, their_stdout) = os.pipe(), os.pipe()
         self._stdin = self.enter_context(os.fdopen(our_stdin, "w"))
         self.stdout = self.enter_context(os.fdopen(our_stdout))
         with os.fdopen(their_stdin), os.fdopen(their_stdout, "w"):
-            descriptors = {0: their_stdin, 1: their_stdout, 2: 2}
+            descriptors = {0: their_stdin, 1: their_stdout, 2: their_stdout if with_errors else 2}
             reports = self.enter_context(ask_for_fork(address, arguments, variables, folder, descriptors))
         ForkedPopen.__init__(self, arguments, reports)
 

@@ -14,9 +14,9 @@ ACCESS = [f"--{name}-access" for name in ("worker", "event", "queue", "task", "s
 class Installation(ExitStack):
     """`tree` is the version that runs the node and the commands. The receiver's database is empty at first."""
 
-    def __init__(self, tree, mysql, folder):
+    def __init__(self, tree, mysql, folder, inbox=None):
         super().__init__()
-        self.tree, self.platform, self.inbox = tree, new_database(mysql), new_database(mysql)
+        self.tree, self.platform, self.inbox = tree, new_database(mysql), inbox or new_database(mysql)
         credentials = folder / "credentials.json"
         self.environ = {
             "ORBIT_MYSQL_DSN": self.platform.render(),

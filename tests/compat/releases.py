@@ -44,15 +44,18 @@ RELEASES = {
     "57f6a9e3": Stores(platform="0048", receiver=15, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
+FIRST_WITH_REPLAY = "52492b9"
+FIRST_WITH_DISCARDS = "88e6cd44"
 FIRST_WITH_APP = "5107209d"
 FIRST_WITH_CELERY = "42c83482"
 FIRST_EMBEDDED = "63de22ce"
-FIRST_WITH_FLOWS = "f4855225"
+FIRST_WITH_FLOWS = FIRST_WITH_BUTTONS = "f4855225"
 FIRST_WITH_ONCE = "15a7c2ee"
 FIRST_WITH_MESSAGES = "2e6f1b38"
 FIRST_WITH_WEBHOOKS = "7c9d5861"
 FIRST_WITH_SETTINGS = "acdf19e7"
 FIRST_WITH_CLOSING = "da2939c4"
+FIRST_WITH_REOPENING = "57f6a9e3"
 
 SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"
@@ -77,18 +80,18 @@ class Tree:
     python: Path = Path(sys.executable)
 
     @contextmanager
-    def start(self, environ, program, *arguments, folder=None, forked=True):
+    def start(self, environ, program, *arguments, folder=None, forked=True, with_errors=False):
         """Start a console script, or Python with a file, `-m` or `-c`. End it with the context.
 
         A script is forked from a process that has imported this version's commands. A user's program is forked from one
         that has only imported libraries, so of the product it has only what it imports itself. If it is not `forked`,
-        that also holds for the libraries.
+        that also holds for the libraries. `with_errors` adds stderr to stdout.
         """
         command, variables = [program, *arguments], self._variables(environ)
         folder = folder or self.root
         if forked:
             address = _forks(self, "commands") if program in SCRIPTS else _forks_with_libraries(self.python)
-            process = Forked(address, command, variables, folder)
+            process = Forked(address, command, variables, folder, with_errors=with_errors)
         else:
             process = subprocess.Popen(
                 [self.python, *command],
@@ -96,6 +99,7 @@ class Tree:
                 env=variables,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT if with_errors else None,
                 text=True,
             )
         with process:
@@ -113,6 +117,12 @@ class Tree:
             output, _ = process.communicate(timeout=240)
         assert process.returncode == 0, f"{command} of {self.root.name} failed: {output}"
         return output
+
+    def attempt(self, environ, *command):
+        """Run a command that may fail. Return its exit code, and both its streams as one."""
+        with self.start(environ, *command, with_errors=True) as process:
+            output, _ = process.communicate(timeout=240)
+        return process.returncode, output
 
     @contextmanager
     def node(self, environ):

@@ -1,36 +1,23 @@
-"""A closed subscription after an upgrade, and between nodes of the newest release and of today."""
-
-import asyncio
-import re
+"""What a release has closed or reopened is the same after the upgrade."""
 
 import pytest
-from msgspec import Raw
-from msgspec.structs import replace
 
-from orbit.sdk import (
-    CreateSubscription,
-    EventType,
-    OrbitClient,
-    ReceiverIdentity,
-    SubmitTask,
-    new_operation_key,
-)
-from tests.compat.databases import query
+from tests.compat.bookings import Bookings
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_CLOSING, PROGRAMS, TODAY, for_data
+from tests.compat.releases import FIRST_WITH_CLOSING, FIRST_WITH_REOPENING, PROGRAMS, TODAY, for_data, since
 
 each_release = pytest.mark.parametrize("release", for_data(FIRST_WITH_CLOSING), indirect=True)
 
 
-async def cancel_a_task(client):
-    task = SubmitTask(
-        queue_id=client.credentials.queue_id,
-        handler="none",
-        handler_version="1",
-        payload_version="1",
-        payload=Raw(b"{}"),
-    )
-    await client.cancel_task((await client.submit_task(new_operation_key(), task)).task.task_id)
+def close(shop):
+    """Leave a result from before the subscription, a stored one, one that waits at the closing, and a later one."""
+    shop.arrive("earlier")
+    shop.subscribe()
+    shop.arrive("stored")
+    shop.consume_until(shop.rows, "the first row")
+    shop.arrive("waiting")
+    shop.run("orbit", "sub", "close", shop.subscription, "--yes")
+    shop.arrive("later")
 
 
 @each_release
@@ -43,46 +30,38 @@ def test_the_key_of_what_a_release_has_closed_creates_a_new_subscription(release
 
 
 @each_release
-def test_a_gap_that_a_release_has_left_is_reported_and_fetched(release, mysql, tmp_path):
-    stored = "SELECT task_id FROM receiver_task_views"
-    with Installation(release, mysql, tmp_path) as site:
-        subscription = re.search(r"subscription_id=(\w+)", site.run("receiver", "init", "--subscribe"))[1]
-        site.run("receiver", "bind")
-        site.run("orbit", "sub", "close", subscription, "--yes")
-        missed = site.show("orbit", "task", "submit", "nobody", "--payload=1")["task_id"]
-        site.run("orbit", "task", "cancel", missed)
-        site.run("receiver", "init", "--subscribe")
+@pytest.mark.parametrize("subscriber", ["release", pytest.param("today", marks=pytest.mark.long)])
+def test_a_gap_that_a_release_has_left_is_reported_and_fetched(release, mysql, tmp_path, subscriber):
+    with Bookings(release, mysql, tmp_path) as shop:
+        close(shop)
+        if subscriber == "release":
+            shop.subscribe()
+        shop.upgrade()
+        if subscriber == "today":
+            shop.arrive("upgraded")
+            shop.subscribe()
 
-        site.upgrade()
-        site.run("receiver", "migrate")
-        site.run("receiver", "replay", "--missing")
-        assert query(site.inbox, stored) == ()
-        with TODAY.start(site.environ, "receiver", "status", "--json") as status:
-            assert "receiver replay --gap" in status.communicate(timeout=90)[0]
-        site.run("receiver", "replay", "--gap")
-        assert query(site.inbox, stored) == ((missed,),)
-        site.run("receiver", "status")
+        shop.run("receiver", "replay", "--missing")
+        assert shop.rows() == {"stored": 1}
+        assert "receiver replay --gap" in TODAY.attempt(shop.environ, "receiver", "status")[1]
+        shop.run("receiver", "replay", "--gap")
+        assert shop.rows() == dict.fromkeys(shop.tasks.keys() - {"earlier"}, 1)
+        shop.run("receiver", "status")
 
 
 @pytest.mark.long
-def test_nodes_of_both_releases_deliver_to_just_the_open_subscriptions(release, mysql, tmp_path):
-    async def check(on_old, on_new):
-        async with OrbitClient.from_environment(on_old) as old, OrbitClient.from_environment(on_new) as new:
-            receiver = ReceiverIdentity(name="shop", location="0" * 32)
-            request = CreateSubscription(queue_id=new.credentials.queue_id, event_types=[EventType.CANCELLED])
-            await cancel_a_task(new)
-            created, closed, reopened = [
-                (await old.create_subscription(key, request)).subscription_id for key in ("a", "b", "c")
-            ]
-            await old.close_subscription(closed)
-            await new.close_subscription(reopened)
-            await cancel_a_task(new)
-            await new.create_subscription("c", replace(request, receiver=receiver))
-            await cancel_a_task(old)
-            await cancel_a_task(new)
-            return [len((await new.list_deliveries(found)).deliveries) for found in (created, closed, reopened)]
+@pytest.mark.parametrize("release", since(FIRST_WITH_REOPENING), indirect=True)
+@pytest.mark.parametrize("ending", ["replay --gap", "dismiss"])
+def test_a_gap_that_a_release_has_ended_stays_ended(release, mysql, tmp_path, ending):
+    with Bookings(release, mysql, tmp_path) as shop:
+        close(shop)
+        shop.subscribe()
+        shop.run("receiver", *ending.split())
+        before = shop.rows()
+        shop.upgrade()
 
-    with Installation(release, mysql, tmp_path) as site:
-        TODAY.run(site.environ, "orbit-admin", "migrate")
-        with TODAY.node(site.environ) as on_new:
-            assert asyncio.run(check(site.environ, on_new)) == [3, 0, 2]
+        shop.arrive("upgraded")
+        shop.consume_until(lambda: "upgraded" in shop.rows(), "the new result")
+        shop.run("receiver", "replay", "--missing")
+        assert shop.rows() == {**before, "upgraded": 1}
+        shop.run("receiver", "status")

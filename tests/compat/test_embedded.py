@@ -1,13 +1,16 @@
 """Today's code takes over each release's embedded Orbit, and its workers run beside those of the newest."""
 
 import json
+import os
+import signal
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from tests.compat.databases import broken_columns, columns, rows
 from tests.compat.embedded import EmbeddedShop
-from tests.compat.releases import FIRST_EMBEDDED, RELEASES, TODAY, for_data
+from tests.compat.releases import FIRST_EMBEDDED, PROGRAMS, RELEASES, TODAY, Tree, changed_copy, for_data
 
 # The kinds of programs/embedded_shop.py that the release's worker gets, with their tasks' states in Orbit afterwards.
 WORKED = {
@@ -146,23 +149,14 @@ def test_retention_removes_the_releases_tasks_and_nothing_counts_as_lost(upgrade
     shop.run(TODAY, "receiver", "status")
 
 
-@pytest.mark.parametrize(
-    ("django", "files_replaced"),
-    [
-        pytest.param(False, False, id="no framework"),
-        pytest.param(True, False, id="Django", marks=pytest.mark.long),
-        pytest.param(False, True, id="no framework, files replaced", marks=pytest.mark.long),
-        pytest.param(True, True, id="Django, files replaced", marks=pytest.mark.long),
-    ],
-)
-def test_workers_of_both_versions_share_the_database(release, mysql, tmp_path, django, files_replaced):
-    """If a deploy replaces the files under a running worker, the next node that it starts is today's."""
+@pytest.mark.parametrize("django", [False, pytest.param(True, marks=pytest.mark.long)], ids=["no framework", "Django"])
+def test_workers_of_both_versions_share_the_database(release, mysql, tmp_path, django):
     shop = EmbeddedShop(release, mysql, tmp_path, django=django)
     senders, queues = {"release": release, "today": TODAY}, {"old": release, "new": TODAY}
     sent = [
         (kind, sender, queue) for kind in (*RUNNING, "revoked", "stamped") for sender in senders for queue in queues
     ]
-    with shop.working(release, "celery,old", node=TODAY if files_replaced else None):
+    with shop.working(release, "celery,old"):
         shop.do(release, "plain:before")
         shop.wait_until_only(0)
         before = columns(shop.database)
@@ -187,3 +181,29 @@ def test_workers_of_both_versions_share_the_database(release, mysql, tmp_path, d
             assert versions[f"{kind} {sender} {queue}"] == queues[queue].root.name
     for tree in senders.values():
         shop.run(tree, "receiver", "status")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("django", [False, True], ids=["no framework", "Django"])
+def test_a_worker_whose_files_are_replaced_gets_todays_node_after_the_migration(release, mysql, tmp_path, django):
+    shop = EmbeddedShop(release, mysql, tmp_path, django=django)
+    files = Tree(tmp_path / "files")  # empty at first, so that the release is found
+    files.root.mkdir()
+    environ = shop.environ | {"PYTHONPATH": os.pathsep.join([str(release.root), str(PROGRAMS)])}
+    launcher = ("-m", "django", "receiver") if django else ("-c", "from orbit.launch import receiver; receiver()")
+    with files.start(environ, *launcher, "work", "--threads", forked=False, with_errors=True) as worker:
+        shop.do(release, "plain:before")
+        shop.wait_until_only(0)
+        changed_copy(files.root)
+        [node] = [
+            pid for path in Path(f"/proc/{worker.pid}/task").glob("*/children") for pid in path.read_text().split()
+        ]
+        os.kill(int(node), signal.SIGKILL)
+        assert any("the embedded node cannot start" in line for line in worker.stdout)
+
+        shop.migrate(TODAY)
+        for name, tree in (("release", release), ("today", TODAY)):
+            shop.do(tree, *(f"{kind}:{kind} {name}" for kind in RUNNING))
+        shop.wait_until_only(0)
+    assert shop.runs() == sorted(["before", *(f"{kind} {name}" for kind in RUNNING for name in ("release", "today"))])
+    assert shop.sql("SELECT DISTINCT version FROM runs") == ((release.root.name,),)

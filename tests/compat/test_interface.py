@@ -1,4 +1,4 @@
-"""Public names, signatures, commands and flags of the newest release are still there."""
+"""The names, signatures, commands and flags in the newest release's manual are still there."""
 
 import functools
 import json
@@ -8,6 +8,7 @@ from contextlib import suppress
 import griffe
 import pytest
 
+from tests.compat.manual import is_announced, is_promised
 from tests.compat.releases import OLDEST, PROGRAMS, TODAY, changed_copy, extract
 
 ALIASES = ("assignment_v1", "attempt_v1", "event", "history_v1", "http_v1", "worker_v1")
@@ -60,7 +61,8 @@ def default_of(parameter, module):
 def broken_names(old, new):
     for name, module in modules(old).items():
         if name not in modules(new):
-            yield f"{name} was removed"
+            if is_promised(old, name.rpartition(".")[2]):
+                yield f"{name} was removed"
             continue
         for change in griffe.find_breaking_changes(module, modules(new)[name]):
             if change.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT and (
@@ -70,7 +72,9 @@ def broken_names(old, new):
             # griffe compares the source text of values, which changes with every renamed local variable.
             if change.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:
                 detail = getattr(change.old_value or change.new_value, "name", "")
-                yield f"{change.obj.path}: {change.kind.value}: {detail}"
+                names = [change.obj.parent.name] if change.obj.name == "__init__" else [change.obj.name, detail]
+                if is_promised(old, *filter(None, names)):
+                    yield f"{change.obj.path}: {change.kind.value}: {detail}"
 
 
 @functools.cache
@@ -80,11 +84,18 @@ def inputs(tree):
 
 def broken_inputs(old, new):
     for name, before in inputs(old).items():
+        module, _, own_name = name.rpartition(".")
         if (after := inputs(new).get(name)) is None:
-            yield f"{name} was removed"
+            # `broken_names` reports a module that is gone.
+            if (not module or module in modules(new)) and is_promised(old, own_name):
+                yield f"{name} was removed"
             continue
-        yield from (f"{name} {one} was removed" for one in before.keys() - after.keys())
-        yield from (f"{name} {one} is now required" for one in after if after[one] and not before.get(one))
+        for one in before.keys() - after.keys():
+            if one.startswith("argument") or is_promised(old, own_name, *one.split("=")):
+                yield f"{name} {one} was removed"
+        for one in after:
+            if after[one] and not before.get(one) and not is_announced(own_name, one):
+                yield f"{name} {one} is now required"
 
 
 def test_names_and_signatures(release):

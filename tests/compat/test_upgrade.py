@@ -10,8 +10,10 @@ import httpx
 import pytest
 
 from receiver.core.records.migrate import STEPS
-from tests.compat.databases import broken_columns, columns, new_database, query, rows
-from tests.compat.releases import NEWEST, PROGRAMS, RELEASES, TODAY
+from tests.compat.accounts import Accounts
+from tests.compat.databases import broken_columns, columns, indexes, new_database, query, rows
+from tests.compat.manual import is_promised
+from tests.compat.releases import FIRST_WITH_APP, NEWEST, OLDEST, PROGRAMS, RELEASES, TODAY, since
 
 # All that the oldest release knows.
 ACCESS = ("--worker-access", "--event-access", "--queue-access", "--task-access")
@@ -64,15 +66,16 @@ def release(request, tree_of):
 @pytest.fixture(scope="module")
 def site(release, mysql, tmp_path_factory):
     """An installation of the release, with what it had before and after today's migrations."""
-    platform, inbox, spare = (new_database(mysql) for _ in range(3))
+    accounts = Accounts(mysql, release)
+    platform, inbox, spare = new_database(mysql), accounts.admin, new_database(mysql)
     credentials = tmp_path_factory.mktemp("site") / "credentials.json"
     environ = {
         "ORBIT_MYSQL_DSN": platform.render(),
-        "ORBIT_RECEIVER_DSN": inbox.render(),
+        "ORBIT_RECEIVER_DSN": accounts.run.render(),
         "SHOP_DSN": spare.render(),
         "ORBIT_CREDENTIALS_FILE": str(credentials),
     }
-    site = SimpleNamespace(platform=platform, inbox=inbox)
+    site = SimpleNamespace(platform=platform, inbox=inbox, accounts=accounts)
     stores = RELEASES[release.root.name]
     names = [f"--{name}=compat" for name in ("application", "namespace", "environment", "queue")]
     if stores.platform >= SCHEDULES:
@@ -81,9 +84,9 @@ def site(release, mysql, tmp_path_factory):
     release.run(environ, "orbit-admin", "bootstrap", *names, *ACCESS, f"--output={credentials}")
     with release.node(environ) as old:
         site.routes = routes(old)
-        release.run(old, "receiver", "init")
+        accounts.create_tables(old)
         release.run(old, "receiver", "demo")
-        site.subscribed = subscribe(release, old) if stores.window else None
+        site.subscribed = subscribe(release, accounts.for_init(old)) if stores.window else None
         if stores.platform >= SCHEDULES:
             fill_further(release, old | SHOP | {"ORBIT_SUBSCRIPTION_ID": site.subscribed}, site)
         with release.start(old, PROGRAMS / "fill.py") as fill:
@@ -103,7 +106,7 @@ def site(release, mysql, tmp_path_factory):
     site.before = [rows(*one) for one in site.columns.items()]
     site.tasks = query(platform, "SELECT task_id FROM tasks")
     TODAY.run(environ, "orbit-admin", "migrate")
-    TODAY.run(environ, "receiver", "migrate")
+    site.followed = accounts.migrate(environ)
     site.after = [rows(*one) for one in site.columns.items()]
     with TODAY.node(environ) as site.environ:
         token = json.loads(Path(credentials).read_text())["token"]
@@ -111,6 +114,13 @@ def site(release, mysql, tmp_path_factory):
             base_url=site.environ["ORBIT_URL"], headers={"Authorization": f"Bearer {token}"}, timeout=30
         ) as site.http:
             yield site
+
+
+@pytest.fixture(scope="module")
+def new_indexes(mysql):
+    inbox = new_database(mysql)
+    TODAY.run({"ORBIT_RECEIVER_DSN": inbox.render()}, "receiver", "init")
+    return indexes(inbox)
 
 
 def subscribe(tree, environ):
@@ -171,6 +181,23 @@ def test_the_upgrade_reaches_todays_format_of_the_receiver(site):
     assert formats(site.platform, site.inbox)[1] == STEPS[-1].version
 
 
+def test_migrate_leaves_every_index_of_a_new_installation(release, site, new_indexes):
+    """The manual's account cannot add an index, so an administrator has run the statements that `migrate` printed."""
+    assert indexes(site.inbox) == new_indexes
+    assert bool(site.followed) == (release.root.name not in since(FIRST_WITH_APP))
+
+
+def test_each_task_has_the_key_of_its_submission(site):
+    submitted = dict(
+        query(site.platform, "SELECT resource_id, operation_key FROM operations WHERE kind = 'tasks.submit'")
+    )
+    retries = query(site.platform, "SELECT task_id, retry_of FROM tasks WHERE retry_of IS NOT NULL")
+    assert retries
+    for task, key in [*submitted.items(), *((retry, submitted[first]) for retry, first in retries)]:
+        found = site.http.get("/v1/tasks", params={"key": key}).raise_for_status().json()["tasks"]
+        assert (task, key) in {(one["task_id"], one.get("key")) for one in found}
+
+
 def test_stored_rows_are_unchanged_and_open(site):
     assert site.after == site.before
     for (task,) in site.tasks:
@@ -207,6 +234,14 @@ def test_keys_schedules_binding_state_and_quarantine_open_whole(release, site):
     assert "outcome=applied" in TODAY.run(environ | {"RECEIVER_HANDLER": "shop:nothing"}, *retry)
 
 
+def test_the_manuals_account_prunes(release, site):
+    environ = site.environ | {"ORBIT_RECEIVER_PRUNE_DSN": site.accounts.prune.render(), "RECEIVER_NAME": "compat"}
+    environ["ORBIT_SUBSCRIPTION_ID"] = site.subscription
+    code, output = TODAY.attempt(environ, "receiver", "prune", "--tasks", "--older-than=1d")
+    # The first release's receiver may only use two tables, which is enough for `consume`.
+    assert (code, "GRANT" in output) == ((1, True) if release.root.name == OLDEST else (0, False)), output
+
+
 @only_newest
 def test_columns_and_defaults(site):
     for dsn, before in site.columns.items():
@@ -226,18 +261,19 @@ def test_a_removed_default_is_found(site):
 
 
 def test_init_finds_the_released_subscription_and_keeps_a_chosen_window(release, site):
-    found = subscribe(TODAY, site.environ)
+    found = subscribe(TODAY, site.accounts.for_init(site.environ))
     assert site.subscribed in (None, found)
     url = f"/v1/subscriptions/{found}"
     assert site.http.get(url).json()["window"] == (RELEASES[release.root.name].window or 1000)
     TODAY.run(site.environ, "orbit", "sub", "window", found, "7")
-    assert subscribe(TODAY, site.environ) == found
+    assert subscribe(TODAY, site.accounts.for_init(site.environ)) == found
     assert site.http.get(url).json()["window"] == 7
 
 
 @only_newest
-def test_routes(site):
-    assert site.routes <= routes(site.environ)
+def test_routes(release, site):
+    removed = site.routes - routes(site.environ)
+    assert [route for route in removed if is_promised(release, route[2] or route[1].rpartition("/")[2])] == []
     for path in ("/livez", "/readyz", "/v1/schemas/events.schema.json", "/v1/schemas/worker.schema.json"):
         site.http.get(path).raise_for_status()
 

@@ -61,7 +61,8 @@ async def main():
     await subscribe()  # nobody consumes it
     pending, expired, leased = await subscribe(), await subscribe(attempt_budget=1), await subscribe()
     await submit("nobody")
-    await client.cancel_task(await submit("nobody"))
+    await client.cancel_task(cancelled := await submit("nobody"))
+    await client.cancel_task((await client.retry_task(key(), cancelled)).task.task_id)
     worker = await client.dial_worker(
         sdk.new_worker_registration(queue, 8, [sdk.Capability(handler="fill", **versions)])
     )

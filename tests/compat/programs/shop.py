@@ -1,5 +1,9 @@
 """A user's worker and handlers."""
 
+import os
+import signal
+from pathlib import Path
+
 import receiver
 from orbit.sdk import WorkerRunner
 
@@ -27,6 +31,19 @@ async def on_result(transaction, event):
             "INSERT INTO results VALUES (:state, :code, :result)",
             {"state": event.state, "code": event.error_code, "result": event.result},
         )
+
+
+async def books(transaction, event):
+    """A file with the task's id makes it fail, or kills its process."""
+    if event.state == "NEEDS_REVIEW":
+        return
+    row = {"task_id": event.task_id, "version": Path(receiver.__file__).parents[1].name}
+    await transaction.execute("INSERT INTO bookings VALUES (:task_id, :version)", row)
+    switch = Path(os.environ["SHOP_SWITCHES"], event.task_id)
+    if switch.exists():
+        if switch.read_text() == "dies":
+            os.kill(os.getpid(), signal.SIGKILL)
+        raise KeyError
 
 
 async def picky(_transaction, event):
