@@ -14,7 +14,6 @@ passes their results to functions, and Orbit's schedules.
   encrypted        encrypts the payload and the result of a task
   gate             the worker's hooks around each task, which keep a revoked task from running
   revoked          lets a worker query whether a task is revoked
-  tables           checks the tables of a feature at startup
   start            sets up the subscription and the schedules when `receiver work` starts
   worker           runs the worker in a thread beside the receiver
   commands/        `receiver work`, and the option --app

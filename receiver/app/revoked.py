@@ -12,7 +12,7 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.mysql.errors import NotCommitted, log_fields
+from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted, log_fields
 from orbit.runtime.batched_calls import BatchedCalls
 from orbit.runtime.logs import get_logger
 from receiver.core.records.access import RowReader
@@ -80,14 +80,14 @@ class RevocationReader:
 
         While the database does not answer, this keeps trying, so that no revoked task starts. But if the table was
         empty at the last query, the application does not seem to revoke tasks, and this returns None so that they go
-        on.
+        on. A missing table or privilege is no such outage.
         """
         try:
             while True:
                 try:
                     return await self._calls.call_soon(lookup)  # tasks that start together need one query
                 except NotCommitted as error:
-                    if not self._has_revocations:
+                    if not self._has_revocations and error.errno not in {NO_SUCH_TABLE, TABLE_DENIED, COLUMN_DENIED}:
                         return None
                     if not self._retrying:
                         _log.warning("revocations cannot be read", effect="new tasks wait", **log_fields(error))

@@ -53,7 +53,7 @@ async def _read_large_message(reader: TaskReader, reference: bytes) -> bytes:
     match json.loads(reference):
         case {"stored": {"sha256": str(sha256)}}:
             rows = RowReader(reader.lanes, {}, QUERY_TIMEOUT_S)
-            return b"".join(part for (part,) in await rows.fetch_if_migrated(pyformat_sql(READ_PARTS), sha256=sha256))
+            return b"".join(part for (part,) in await rows.fetch(pyformat_sql(READ_PARTS), sha256=sha256))
     return b""
 
 

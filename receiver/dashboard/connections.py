@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.pool import LanePool
 from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
 from receiver.core.handler.call import HANDLER_VARIABLE
-from receiver.core.records.access import if_migrated
 from receiver.core.records.state import CALL_TIMEOUT_S, read_embedded_queue
 from receiver.core.settings import SETTINGS_ERRORS, URL_VARIABLE, load_consume_settings, load_dsn
 from receiver.core.setup.subscribe import with_subscription
@@ -92,4 +91,4 @@ def _no_orbit_message() -> str:
 
 async def _has_embedded_queue(lanes: LanePool) -> bool:
     """Whether the database records that an embedded Orbit was set up in it."""
-    return await if_migrated(lanes.read(read_embedded_queue, budget_s=CALL_TIMEOUT_S)) is not None
+    return await lanes.read(read_embedded_queue, budget_s=CALL_TIMEOUT_S) is not None

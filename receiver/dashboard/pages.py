@@ -21,8 +21,12 @@ from receiver.core.explanations import explain_error
 from receiver.core.observe.survey import run_survey
 from receiver.core.observe.unanswered import Unanswered
 from receiver.core.records.quarantine import MAX_DISCARDED_COUNTED
-from receiver.core.records.queries import TooLarge
+from receiver.core.setup import StartRefused
+from receiver.core.setup.node import check_node
+from receiver.core.setup.startup import DatabaseRefused
+from receiver.core.setup.tables import check_tables
 from receiver.dashboard.fields import format_cursors, link, parse_cursors, parse_filter, pick_conditions
+from receiver.dashboard.request import Unavailable
 from receiver.tracking.lists import read_page
 from receiver.tracking.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
 from receiver.tracking.state import Action
@@ -94,11 +98,10 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
 async def _read_result_figures(reader: TaskReader, backlog: Backlog, fields: Mapping[str, Any]) -> dict[str, Any]:
     """Return the figures of the overview's section "Results". `stored` is empty if the inbox cannot be counted."""
     stored: list[int] = []
-    with suppress(TooLarge, DatabaseError):  # the survey reports a failing database
-        if (tables := await reader.inbox.tables()).searchable:
-            tomorrow = tables.now + timedelta(days=1)
-            periods = [(tables.now - timedelta(hours=hours), tomorrow) for hours in (1, 24)]
-            stored = await reader.inbox.count_stored(periods, MAX_STORED_COUNTED)
+    with suppress(DatabaseError):  # the survey reports a failing database
+        now = reader.now.replace(tzinfo=None)
+        periods = [(now - timedelta(hours=hours), now + timedelta(days=1)) for hours in (1, 24)]
+        stored = await reader.inbox.count_stored(periods, MAX_STORED_COUNTED)
     return {
         "stored": stored,
         "most_stored": MAX_STORED_COUNTED,
@@ -120,9 +123,15 @@ async def _run_brief_survey(connections: Connections) -> Survey:
 
 
 async def open_reader(connections: Connections) -> TaskReader:
-    """Raises OrbitError and DatabaseError."""
+    """Raises Unavailable, OrbitError and DatabaseError."""
     if connections.lookup_error is not None:
         raise connections.lookup_error
+    if not connections.instance:  # only a running receiver has had a start, and the dashboard must open in an outage
+        try:
+            await check_tables(connections.lanes)
+        except (StartRefused, DatabaseRefused) as error:
+            raise Unavailable(str(error)) from None
+        await check_node(connections.client)
     return await TaskReader.open(connections.settings, connections.client, connections.lanes)
 
 
@@ -130,11 +139,11 @@ async def _read_summary(connections: Connections) -> tuple[TaskReader, TasksOver
     try:
         reader = await open_reader(connections)
         return reader, await read_summary(reader)
-    except (OrbitError, DatabaseError) as error:
+    except (Unavailable, OrbitError, DatabaseError) as error:
         return Unanswered(describe_error(error))
 
 
-def describe_error(error: OrbitError | DatabaseError) -> str:
+def describe_error(error: Unavailable | OrbitError | DatabaseError) -> str:
     """Say why a page cannot be shown."""
     text = explain_error(error)
     return f"{text[:1].upper()}{text[1:]}."

@@ -13,7 +13,6 @@ from orbit.protocol.celery_names import name_of
 from orbit.protocol.json.values import parse_id, parse_time
 from receiver.app.definition import App
 from receiver.core.observe.unanswered import Unanswered
-from receiver.core.records.event_sql import CREATE_TIME_INDEX
 from receiver.dashboard.pages import PAGE_SIZE
 from receiver.dashboard.snapshots import PERIOD
 from receiver.dashboard.stored import EventRow
@@ -41,7 +40,6 @@ async def newest(data: PageData, _: PageRequest) -> Content:
         "failed_chords": describe_failed_chords(snapshot.flows) if snapshot and snapshot.flows else [],
         "charts": _charts(tally, None if snapshot is None else snapshot.day),
         "events": [EventRow.of(event) for event in (snapshot and snapshot.events) or ()],
-        "index": CREATE_TIME_INDEX,  # SQL that the page suggests if there are too many events to find the newest
         "task_names": _task_names(data),
         "ids": {
             "Receiver": data.settings.consumer_name,

@@ -15,11 +15,11 @@ from orbit.protocol.errors import InvalidValue
 from orbit.sdk import OrbitError
 from orbit.sdk.task_ids import as_orbit_id
 from orbit.terminal.shell import option
-from receiver.core.records.access import if_migrated
 from receiver.dashboard.arguments import is_large, read_whole_arguments
 from receiver.dashboard.arrivals import Arrivals, find_arrivals
 from receiver.dashboard.documents import read_documents
 from receiver.dashboard.pages import describe_error, open_reader
+from receiver.dashboard.request import Unavailable
 from receiver.dashboard.stored import read_stored
 from receiver.receipts.message_search import parse_lookups
 from receiver.tracking.history import find_earlier_step, find_task, is_ref, read_history
@@ -41,7 +41,7 @@ async def search(connections: Connections, request: PageRequest) -> Content:
             reader = await open_reader(connections)
         page = await _find(reader, request, text)
         values = {"now": reader.now, "missing_permissions": reader.left_out, **page.values}
-    except (OrbitError, DatabaseError, TimeoutError) as error:
+    except (Unavailable, OrbitError, DatabaseError, TimeoutError) as error:
         text, _ = parse_search(text)
         page = Content("unknown.html", {}, HTTPStatus.SERVICE_UNAVAILABLE)
         values = {"unread": "No answer came in time." if isinstance(error, TimeoutError) else describe_error(error)}
@@ -85,7 +85,7 @@ async def _find_repaired(reader: TaskReader, ref: str) -> Task | None:
     """Follow the ref of a failed result that is stored by now, as on the way back from its Retry button."""
     if not ref.startswith(DELIVERY_PREFIX):
         return None
-    entry, _ = await if_migrated(reader.quarantine.read(ref.removeprefix(DELIVERY_PREFIX))) or (None, "")
+    entry, _ = await reader.quarantine.read(ref.removeprefix(DELIVERY_PREFIX)) or (None, "")
     return await find_task(reader, entry.task_id) if entry and entry.task_id else None
 
 

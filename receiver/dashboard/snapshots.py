@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
@@ -19,7 +18,7 @@ from receiver.core.observe.task_counts import count_reviews
 from receiver.core.observe.unanswered import Unanswered
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.outbox.rows import Outbox, OutboxSummary
-from receiver.core.records.queries import Queries, TooLarge
+from receiver.core.records.queries import Queries
 from receiver.dashboard.tabs import read_tabs
 from receiver.flows.reading import FlowOverview, FlowReader
 
@@ -55,18 +54,15 @@ T = TypeVar("T")
 class DatabaseSnapshot(NamedTuple):
     """What the page shows from the database.
 
-    `events` are the newest stored events, or None if the inbox table is too large to search without an index. `oldest`
-    is when the oldest event of that table was stored. `refused` are the events that wait for an operator in the
-    quarantine, or None if that table does not exist.
-
-    `day` is the data of the chart, or None if the inbox has no index by time.
+    `events` are the newest stored events, and `oldest` is when the oldest one was stored. `refused` are the events that
+    wait for an operator in the quarantine. `day` is the data of the chart, which is added last.
     """
 
     tables: TableStats
-    events: list[StoredEvent] | None
+    events: list[StoredEvent]
     oldest: datetime | None
     day: DayCounts | None
-    refused: list[QuarantineEntry] | None
+    refused: list[QuarantineEntry]
     outbox: OutboxSummary | None
     flows: FlowOverview | None
 
@@ -119,22 +115,17 @@ class PageData:
 
     async def _read_snapshot(self) -> DatabaseSnapshot | Unanswered:
         snapshot = await result_or_unanswered(self._read_tables())
-        if isinstance(snapshot, Unanswered) or not snapshot.tables.indexed:
+        if isinstance(snapshot, Unanswered):
             return snapshot
         return snapshot._replace(day=await self._count_day(snapshot.tables.now))
 
-    async def _read_tables(self) -> DatabaseSnapshot | Unanswered:
+    async def _read_tables(self) -> DatabaseSnapshot:
         """Read the snapshot without `day`. `_read_snapshot` adds that, and counting has a time budget of its own."""
         tables = await self.queries.tables()
-        if "receiver_inbox" not in tables.sizes:
-            return Unanswered("the table receiver_inbox does not exist")
-        refused = await self.quarantine.list_open(MAX_REFUSED_SHOWN) if "receiver_quarantine" in tables.sizes else None
-        events = oldest = None
-        if tables.searchable:  # the inbox has an index by time, or is small enough to do without
-            with suppress(TooLarge):  # more rows than MySQL has estimated
-                # The events before a time in the future are the newest ones.
-                events = await self.queries.events_before(tables.now + PERIOD, "", MAX_EVENTS_SHOWN)
-                oldest, _ = await self.queries.time_range()
+        refused = await self.quarantine.list_open(MAX_REFUSED_SHOWN)
+        # The events before a time in the future are the newest ones.
+        events = await self.queries.events_before(tables.now + PERIOD, "", MAX_EVENTS_SHOWN)
+        oldest, _ = await self.queries.time_range()
         outbox, flows = await self.outbox.summary(), await self.flows.overview()
         return DatabaseSnapshot(tables, events, oldest, day=None, refused=refused, outbox=outbox, flows=flows)
 
@@ -162,7 +153,7 @@ class PageData:
             batch_starts, missing = missing[:batch_size], missing[batch_size:]
             try:
                 counts = await self.queries.count_stored([(begin, begin + PERIOD) for begin in batch_starts])
-            except (DatabaseError, TooLarge):
+            except DatabaseError:
                 break
             self._counts_by_period |= dict(zip(batch_starts, counts, strict=True))
             self._open_periods |= {begin for begin in batch_starts if now <= begin + PERIOD + FINAL_AFTER}

@@ -26,7 +26,7 @@ async def read_tabs(connections: Connections) -> set[str]:
     with suppress(OrbitError, DatabaseError, TimeoutError):
         async with asyncio.timeout(QUERY_TIMEOUT_S):
             # A task that waits for others is a row of the outbox.
-            if await RowReader(lanes, {}, QUERY_TIMEOUT_S).fetch_if_migrated(select_any(receiver_outbox.name)):
+            if await RowReader(lanes, {}, QUERY_TIMEOUT_S).fetch(select_any(receiver_outbox.name)):
                 tabs.add("Flows")
             if await BeatStore(lanes, settings.scope, budget_s=QUERY_TIMEOUT_S).lease():
                 tabs.add("Schedules")

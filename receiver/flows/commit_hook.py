@@ -7,7 +7,6 @@ The step runs after the application's functions for these results have returned,
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -32,9 +31,6 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.flows.outcome import OutboxStep, TaskOutcome
 
-_TABLE_CHECK_INTERVAL_S: Final = 5.0
-
-
 _pending_writes: Final[WeakKeyDictionary[Transaction, _PendingWrites]] = WeakKeyDictionary()
 
 
@@ -43,25 +39,16 @@ class FlowCommitHook:
 
     def __init__(self, can_be_awaited: Callable[[Event], bool]) -> None:
         self._can_be_awaited = can_be_awaited
-        self._has_tables = False
-        self._next_table_check_at = 0.0
 
     async def __call__(self, transaction: Transaction, events: Sequence[Event], *, replayed: bool) -> None:
         """Have what follows from these events written before the COMMIT. They are of one queue. Safe to cancel."""
         for event in filter(has_outcome, events):
             add_outcome(transaction, event, parse_result(event).end)  # the result's field `end` is its outcome
         awaitable_events = [event for event in events if event.key and self._can_be_awaited(event)]
-        if awaitable_events and await self._is_migrated(transaction):
+        if awaitable_events:
             _pending_writes_of(transaction).awaitable_events += awaitable_events
         if transaction in _pending_writes:
             _pending_writes[transaction].replayed = replayed
-
-    async def _is_migrated(self, transaction: Transaction) -> bool:
-        """An App works without the tables of joins, but a statement on a missing one would end the transaction."""
-        if not self._has_tables and time.monotonic() >= self._next_table_check_at:
-            ((self._has_tables,),) = await transaction.fetch(lookups.TABLES_EXIST)
-            self._next_table_check_at = time.monotonic() + _TABLE_CHECK_INTERVAL_S
-        return bool(self._has_tables)
 
 
 def add_outcome(transaction: Transaction, event: Event, outcome: TaskOutcome) -> None:

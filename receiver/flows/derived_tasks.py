@@ -28,7 +28,7 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON
 from orbit.runtime.progress import idle, watched
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
-from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.access import RowReader
 from receiver.core.records.join_states import OPEN_JOIN_STATES, chord_join_id
 from receiver.core.records.outbox import changed_payloads
 from receiver.core.records.outbox.replayed import NO_PERMISSION, UNCHECKED, UNKNOWN_TO_ORBIT, is_unchecked
@@ -105,7 +105,7 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
         groups |= groups_only_in(request, bytes(known[key].payload))
     if groups:
         # Discard the doubled chords before `record`. After a crash between the two, the rows are then compared again.
-        await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
+        await lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S)
 
     async def record(transaction: Transaction) -> None:
         if unknown:

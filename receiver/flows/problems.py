@@ -37,17 +37,7 @@ def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
 
     Workers check periodically whether waiting tasks can start. A check that is overdue by `late_s` is also a problem.
     """
-    if not flows.has_tables:
-        yield Problem(
-            source="outbox",
-            title="Tasks with `after` cannot start",
-            advice="The tables receiver_joins and receiver_members are missing, or the account may not use them."
-            " Nothing is lost. Run:",
-            command="receiver migrate",
-            section="ReceiverOutboxWaits",
-            urgent=True,
-        )
-    elif flows.unchecked_s > late_s:
+    if flows.unchecked_s > late_s:
         yield Problem(
             source="outbox",
             title=f"No worker has looked at a task with `after` for {span(flows.unchecked_s)}",

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, spellings_of
-from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.access import RowReader
 from receiver.core.records.event_sql import SELECT_SCOPES
 from receiver.core.records.join_states import (
     CHORD_PREFIX,
@@ -114,8 +114,7 @@ class FlowOverview(NamedTuple):
     """The flows that have not finished. Each kind is counted up to a limit, and the newest are first.
 
     `held` are tasks with `after`, while `failed` and `lost` are chords. `unchecked_s` says by how many seconds the
-    receiver is late with its periodic check of a blocked row. `has_tables` is False if the tables for joins are
-    missing, so that no row can be checked.
+    receiver is late with its periodic check of a blocked row.
     """
 
     waiting: int = 0
@@ -123,7 +122,6 @@ class FlowOverview(NamedTuple):
     failed: tuple[Flow, ...] = ()
     lost: tuple[Flow, ...] = ()
     unchecked_s: float = 0.0
-    has_tables: bool = True
 
 
 class FlowReader:
@@ -132,26 +130,25 @@ class FlowReader:
     Only `lost`, and `find` when it searches by a callback's id, are limited to that queue. All else covers every queue
     in the database.
 
-    The methods raise NotCommitted, and are safe to cancel. Without the tables, they find no join.
+    The methods raise NotCommitted, and are safe to cancel.
     """
 
     def __init__(self, lane: Lane | LanePool, queue_id: str, *, budget_s: float = CALL_TIMEOUT_S) -> None:
         self._rows = RowReader(lane, {}, budget_s)
-        self._fetch = self._rows.fetch_if_migrated
         self._queue_id = queue_id
 
     async def overview(self, *, described: int = MAX_NAMED) -> FlowOverview | None:
         """Return the unfinished flows, or None if there are none. The first `described` of each kind get details."""
-        groups = await self._fetch(STATES_AND_QUEUES)
+        groups = await self._rows.fetch(STATES_AND_QUEUES)
         queues = [queue_id.decode(errors="replace") for state, queue_id in groups if state == RowState.BLOCKED.encode()]
-        if await if_migrated(self._rows.fetch(lookups.PROBE_TABLES)) is None:
-            return await self._overview_without_tables(queues) if queues else None
         lost = await self.lost()
         if not queues and not lost:
             return None
         stuck = await self._held_or_failed()
-        ((waiting,),) = await self._fetch(lookups.COUNT_IN_STATE, state=JoinState.WAITING.value, most=MAX_ROWS)
-        unchecked = [(await self._fetch(blocked.UNCHECKED, queue_id=queue_id, most=MAX_ROWS))[0] for queue_id in queues]
+        ((waiting,),) = await self._rows.fetch(lookups.COUNT_IN_STATE, state=JoinState.WAITING.value, most=MAX_ROWS)
+        unchecked = [
+            (await self._rows.fetch(blocked.UNCHECKED, queue_id=queue_id, most=MAX_ROWS))[0] for queue_id in queues
+        ]
         return FlowOverview(
             waiting=min(waiting + sum(new_rows for new_rows, _ in unchecked), MAX_ROWS),
             held=await self.describe_first([flow for flow in stuck if not flow.chord], described),
@@ -159,11 +156,6 @@ class FlowReader:
             lost=await self.describe_first(lost, described),
             unchecked_s=float(max([0, *(late_s for _, late_s in unchecked)])),
         )
-
-    async def _overview_without_tables(self, queues: Sequence[str]) -> FlowOverview:
-        rows = [(await self._fetch(blocked.COUNT_AND_AGE, queue_id=queue_id, most=MAX_ROWS))[0] for queue_id in queues]
-        waiting, age_s = sum(count for count, _ in rows), max(age_s for _, age_s in rows)
-        return FlowOverview(waiting=min(waiting, MAX_ROWS), unchecked_s=float(age_s), has_tables=False)
 
     async def lost(self) -> tuple[Flow, ...]:
         flows = [Flow(row.join) for row in await lookups.fetch_newest(self._rows, JoinState.UNKNOWN, MAX_ROWS)]
@@ -190,8 +182,8 @@ class FlowReader:
         # The row of a chord with a large message does not name its join.
         large_chord_keys = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
         states = (JoinState.WAITING, JoinState.HELD, JoinState.FAILED)
-        joins = await if_migrated(lookups.fetch_by_ids_or_keys(self._rows, ids, large_chord_keys, *states))
-        by_row = {(join.key, join.queue_id): join for join in joins or ()}
+        joins = await lookups.fetch_by_ids_or_keys(self._rows, ids, large_chord_keys, *states)
+        by_row = {(join.key, join.queue_id): join for join in joins}
         return [_flow_of(row, by_row.get((row.key, row.queue_id))) for row in rows]
 
     async def find(self, text: str) -> Flow | None:
@@ -200,11 +192,11 @@ class FlowReader:
         ids = spellings_of(text)  # an operator may type a UUID in capitals, or without its hyphens
         if not flows:
             join_ids = [chord_join_id(stored_id(spelling)) for spelling in ids]
-            chords = await if_migrated(lookups.fetch_by_ids(self._rows, join_ids)) or ()
+            chords = await lookups.fetch_by_ids(self._rows, join_ids)
             flows = await self._with_names([join for join in chords if join.state in OPEN_JOIN_STATES])
         if not flows:
             for queue_id in (self._queue_id, NO_QUEUE):
-                rows = await self._fetch(blocked.BY_CALLBACK, queue_id=queue_id, ids=ids)
+                rows = await self._rows.fetch(blocked.BY_CALLBACK, queue_id=queue_id, ids=ids)
                 flows += await self.of_keys([key for (key,) in rows])
         return await self.with_members(flows[0]) if flows else None
 
@@ -217,7 +209,7 @@ class FlowReader:
         if join.run != _NO_RUN or join.is_chord:
             return (await self._with_holders(flow))._replace(pending=await self._fetch_members(join, [PENDING]))
         # The join does not exist yet, so the keys of the members are still in the blocked row.
-        for (text,) in await self._fetch(blocked.READ_AFTER_KEYS, key=join.key, queue_id=join.queue_id):
+        for (text,) in await self._rows.fetch(blocked.READ_AFTER_KEYS, key=join.key, queue_id=join.queue_id):
             with suppress(msgspec.MsgspecError):  # a worker has just made the join, or will refuse the damaged row
                 keys = decode_after(text).keys
                 pending = tuple(FlowMember(key, PENDING) for key in keys[: lookups.MEMBERS_NAMED])
@@ -225,7 +217,7 @@ class FlowReader:
         return flow
 
     async def _fetch_names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.BlockedNames]:
-        rows = [blocked.BlockedNames._make(row) for row in await self._fetch(blocked.NAMES, keys=list(keys))]
+        rows = [blocked.BlockedNames._make(row) for row in await self._rows.fetch(blocked.NAMES, keys=list(keys))]
         return {(row.key, row.queue_id): row for row in rows}
 
     async def _with_holders(self, flow: Flow) -> Flow:
@@ -238,7 +230,9 @@ class FlowReader:
         members = await self._fetch_members(join, [MISSING] if join.any_end else HOLDING_STATES)
         if join.is_chord:
             return flow._replace(held_by=await self._with_failure_details(members))
-        rows = await self._fetch(blocked.TASKS_OF_KEYS, ids=[member.id for member in members], queue_id=join.queue_id)
+        rows = await self._rows.fetch(
+            blocked.TASKS_OF_KEYS, ids=[member.id for member in members], queue_id=join.queue_id
+        )
         tasks = {key: (task_id, bool(is_cancelled)) for key, task_id, is_cancelled in rows}
         holders = tuple(FlowMember(member.id, member.state, *tasks.get(member.id, ())) for member in members)
         return flow._replace(held_by=holders)
@@ -249,9 +243,9 @@ class FlowReader:
         The task that has written the member's state can be an announcement, of a step's end or of an inner chord's
         callback. The error code that matters is then the one that it has announced.
         """
-        scopes = await self._fetch(SELECT_SCOPES)
+        scopes = await self._rows.fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
-        rows = await self._fetch(FAILED_STEPS, ids=[member.id for member in members], names=names, queues=queues)
+        rows = await self._rows.fetch(FAILED_STEPS, ids=[member.id for member in members], names=names, queues=queues)
         announcements = await blocked.read_announcements(self._rows, [key for *_, key, _ in rows if key])
         announced_codes = {announcement.key: announcement.code for announcement in announcements}
         chord_keys = {announcement.key for announcement in announcements if announcement.is_chord}
@@ -269,5 +263,5 @@ class FlowReader:
         return tuple(described.get(member.id, member) for member in members)
 
     async def _fetch_members(self, join: Join, states: list[str]) -> tuple[FlowMember, ...]:
-        rows = await self._fetch(lookups.MEMBERS_BY_STATE, id=join.id, run=join.run, states=states)
+        rows = await self._rows.fetch(lookups.MEMBERS_BY_STATE, id=join.id, run=join.run, states=states)
         return tuple(FlowMember(*row) for row in rows)

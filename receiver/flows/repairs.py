@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.transaction import Transaction
 from receiver.core.quarantine.rows import CALL_S, Quarantine
-from receiver.core.records.access import if_migrated
 from receiver.core.records.join_states import CHORD_PREFIX, Join, JoinState
 from receiver.core.records.outbox import transitions
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S
@@ -55,11 +54,7 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
 async def discard(lane: Lane | LanePool, join: Join) -> bool:
     """Discard a blocked task or a chord's body. Return False if it is not blocked any more."""
 
-    async def discard_row(tx: Transaction) -> bool:
-        answer = await tx.execute(transitions.DISCARD_BLOCKED, {"key": join.key, "queue_id": join.queue_id})
-        return bool(answer.rowcount)
-
-    async def discard_with_join(tx: Transaction) -> bool:
+    async def work(tx: Transaction) -> bool:
         if join.is_chord:  # a chord that was sent again has another key, and is left alone
             locked = [stored for stored in await changes.lock(tx, [join.id]) if stored.key == join.key]
             # Send Celery the chord's failure, because an outer chord may be waiting for this callback. If the join is
@@ -68,16 +63,14 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
                 await joins.send_failure(tx, locked[0])
         else:  # a missing join is created and locked, so that no check can create it meanwhile
             locked = await changes.lock_or_create(tx, [join.id], join.queue_id)
-        is_discarded = await discard_row(tx)
+        answer = await tx.execute(transitions.DISCARD_BLOCKED, {"key": join.key, "queue_id": join.queue_id})
+        is_discarded = bool(answer.rowcount)
         for stored in locked:
             if is_discarded or stored.state == JoinState.UNKNOWN:
                 await changes.close(tx, stored)
         return is_discarded
 
-    # If the tables of joins do not exist yet, there is only the row to discard. A missing privilege on them is still an
-    # error.
-    is_discarded = await if_migrated(lane.run(discard_with_join, budget_s=CALL_TIMEOUT_S), or_denied=False)
-    return await lane.run(discard_row, budget_s=CALL_TIMEOUT_S) if is_discarded is None else is_discarded
+    return await lane.run(work, budget_s=CALL_TIMEOUT_S)
 
 
 async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queue_id: str) -> None:
@@ -107,7 +100,7 @@ async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) 
             await make_checks_due(tx, key=key, queue_id=queue_id)
 
     if keys:
-        await if_migrated(lane.run(work, budget_s=CALL_TIMEOUT_S))
+        await lane.run(work, budget_s=CALL_TIMEOUT_S)
 
 
 async def dismiss_lost(lane: Lane | LanePool, queue_id: str) -> list[str]:
@@ -126,13 +119,10 @@ async def dismiss_chords(lane: Lane | LanePool, chords: Sequence[Join], state: J
 
 
 async def notify_of_discards(quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
-    """Mark these results as discarded, and have the tasks that wait for their keys checked soon.
-
-    Each of the two has its own transaction, because the database or the account may lack its tables.
-    """
+    """Mark these results as discarded, and have the tasks that wait for their keys checked soon."""
     lane, queue_id = quarantine.lane, quarantine.queue_id
     for entry in await quarantine.find_unstored(delivery_ids):
         if entry.key and entry.task_id:
             mark = partial(note_discarded_result, key=entry.key, task_id=entry.task_id, queue_id=queue_id)
-            await if_migrated(lane.run(mark, budget_s=CALL_S))
-            await if_migrated(lane.run(partial(make_checks_due, key=entry.key, queue_id=queue_id), budget_s=CALL_S))
+            await lane.run(mark, budget_s=CALL_S)
+            await lane.run(partial(make_checks_due, key=entry.key, queue_id=queue_id), budget_s=CALL_S)

@@ -46,7 +46,7 @@ async def examine(survey: Examination) -> None:
     # The recovery from a restore can bring back a flow's tasks, so nobody should be advised to give it up before that.
     needs_recovery = survey.is_paused or is_missing_events or fields.get("outbox_lost_at_least")
     if "outbox_waiting" in fields and survey.loss_check is not None and not needs_recovery:
-        if flows is not None and flows.has_tables:
+        if flows is not None:
             await _add_stalled_flows(survey)
         await _add_internal_tasks(survey)
 

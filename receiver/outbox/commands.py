@@ -110,13 +110,7 @@ def outbox_fields(entry: OutboxEntry) -> Members:
 @asynccontextmanager
 async def _open_outbox(settings: Settings) -> AsyncIterator[tuple[Lane, Outbox]]:
     async with Lane(settings.dsn, name="receiver-outbox") as lane:
-        outbox = Outbox(lane, settings.credentials.queue_id)
-        if not await outbox.is_readable():
-            fail(
-                "the table receiver_outbox is missing, or the account may not read it; run: receiver migrate",
-                EXIT_FAILURE,
-            )
-        yield lane, outbox
+        yield lane, Outbox(lane, settings.credentials.queue_id)
 
 
 def _require_keys_or_all(keys: Sequence[str], *, everything: bool) -> None:

@@ -29,7 +29,7 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from orbit.runtime.throttle import BATCH_S
 from orbit.sdk import OrbitError
-from receiver.core.records.access import if_migrated, retry_transient
+from receiver.core.records.access import retry_transient
 from receiver.core.records.outbox import changed_payloads
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.records.outbox.states import LEASE_S, NO_QUEUE, RowState
@@ -179,9 +179,6 @@ class Relay:
         """Return the number of rows that this relay has begun to send."""
         session_id = self.leadership.session_id
         polled = await self._read_due(is_leader=session_id is not None)
-        if polled is None:
-            await asyncio.sleep(MAX_ERROR_PAUSE_S)
-            return 0
         self.leadership.watch.note_seen(polled.executed)
         self.has_blocked = polled.has_blocked
         if polled.needs_check or (polled.has_blocked and time.monotonic() >= self._next_check_at):
@@ -203,8 +200,8 @@ class Relay:
             self.leadership.resign()
         return 0 if action is Action.RESIGN_AND_SKIP else await self._claim(polled)
 
-    async def _read_due(self, *, is_leader: bool) -> PollResult | None:
-        """Return None if the table is missing or may not be read.
+    async def _read_due(self, *, is_leader: bool) -> PollResult:
+        """Poll the outbox.
 
         Shortly before the list for `_queues_with_one_sender` expires, the leader reads it again in the same query, so
         that no task has to wait for a separate one.
@@ -218,11 +215,10 @@ class Relay:
         )
         now = time.monotonic()
         if is_leader and self._receiver_queues and now >= self._receiver_queues_expire_at - BATCH_S / 2:
-            polled = await if_migrated(self._lanes.read(partial(poll, with_receivers=True), budget_s=CALL_TIMEOUT_S))
-            self._receiver_queues, self._receiver_queues_expire_at = polled.receivers if polled else (), now + BATCH_S
-            if polled is not None:  # otherwise, perhaps only `receiver_state` is missing
-                return polled
-        return await if_migrated(self._lanes.read(poll, budget_s=CALL_TIMEOUT_S))
+            polled = await self._lanes.read(partial(poll, with_receivers=True), budget_s=CALL_TIMEOUT_S)
+            self._receiver_queues, self._receiver_queues_expire_at = polled.receivers, now + BATCH_S
+            return polled
+        return await self._lanes.read(poll, budget_s=CALL_TIMEOUT_S)
 
     def _get_status(self, polled: PollResult) -> RelayStatus:
         rows = [row for queue_rows in polled.queues.values() for row in queue_rows]
@@ -301,7 +297,7 @@ class Relay:
             self._log_recovery("joins")
         except (NotCommitted, CommitUnconfirmed, OrbitError) as error:
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
-                self._log_wait_reason(f"tasks with `after` cannot be checked; run: receiver migrate ({error})")
+                self._log_wait_reason(f"tasks with `after` cannot be checked: {error}")
                 await asyncio.sleep(MAX_ERROR_PAUSE_S)
             else:
                 self._log_failure("joins", error)

@@ -12,7 +12,7 @@ from receiver.core.settings import SETTINGS_ERRORS
 from receiver.django.config import load_alias_dsn
 from receiver.receipts.records.message_search import StoredMessage, read_messages
 from receiver.receipts.records.messages import KEY_CHARACTERS, SOURCE_CHARACTERS
-from receiver.receipts.retention.databases import describe_database, other_aliases
+from receiver.receipts.retention.databases import describe_database, has_messages, other_aliases
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -66,7 +66,7 @@ async def search_messages(lanes: Lane | LanePool, lookups: Sequence[Lookup]) -> 
 async def _search_other_database(alias: str, lookups: Sequence[Lookup]) -> MessageSearch:
     try:
         async with Lane(load_alias_dsn(alias), name="receiver-queries") as lane:
-            return await _search_database(lane, alias, lookups)
+            return await _search_database(lane, alias, lookups) if await has_messages(lane) else MessageSearch({}, [])
     except (DatabaseError, *SETTINGS_ERRORS) as error:
         return MessageSearch({}, [_describe_gap(alias, str(error))])
 

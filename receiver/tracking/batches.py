@@ -9,10 +9,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.tasks import DeliveryState
 from receiver.core.observe.find import summarize_event
-from receiver.core.records.event_sql import CREATE_TIME_INDEX
 from receiver.core.records.outbox.states import RowState, valid_time
 from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
-from receiver.core.records.queries import TooLarge
 from receiver.tracking.state import DisplayState, Location, is_replaced, shown_cause
 
 if TYPE_CHECKING:
@@ -104,11 +102,7 @@ async def read_deliveries(
 async def read_inbox(reader: TaskReader, cursor: str, batch_size: int) -> Batch:
     """Read the stored results. A task with several is listed by its last."""
     at, event_id = _parse_cursor(cursor) or (reader.now.replace(tzinfo=None), "")
-    try:
-        rows = await reader.inbox.events_before(at, event_id, batch_size)
-    except TooLarge:
-        reader.note_left_out(f"The inbox is too large to list its results. Create an index: {CREATE_TIME_INDEX}")
-        return Batch([], None)
+    rows = await reader.inbox.events_before(at, event_id, batch_size)
     events = {_format_cursor(row.accepted_at, row.event_id): summarize_event(row) for row in rows}
     versions = await reader.read_stored_versions([event.task_id for event in events.values()])
     entries = [

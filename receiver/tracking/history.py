@@ -26,7 +26,7 @@ from orbit.protocol.json.values import parse_key, parse_time
 from orbit.sdk import ErrorCode, HTTPError
 from orbit.sdk.task_ids import as_orbit_id, history_of
 from receiver.core.observe.find import last_task_event, summarize_event
-from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.access import RowReader
 from receiver.core.records.event_sql import CREATE_KEY_INDEX
 from receiver.core.records.holds import find_histories
 from receiver.core.records.outbox.states import RowState
@@ -236,7 +236,7 @@ async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
     """For the id of a chain's step that was never sent, return the step that has failed before it."""
     # The failed step has also written the Celery state of the later steps, and that row has its id in Orbit.
     ids = [stored_id(spelling) for spelling in spellings_of(text)]
-    rows = await RowReader(reader.lanes, {}, QUERY_TIMEOUT_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
+    rows = await RowReader(reader.lanes, {}, QUERY_TIMEOUT_S).fetch(WRITER_OF_STATE, ids=ids)
     task = await _find_by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
     return task and await _follow_to_last_run(reader, task)
 
@@ -357,8 +357,8 @@ async def _count_receipts(reader: TaskReader, task: Task) -> int:
     # A Celery task that is retried or sent again gets a generated (derived) key of its own. But its receipts are stored
     # under the key of the first run, which is called its lineage.
     history_of = await find_histories(rows, [key])
-    counted = await rows.fetch_if_migrated(histories.COUNT, task_key=history_of[key], most=MAX_RECEIPTS_COUNTED + 1)
-    return int(counted[0][0]) if counted else 0
+    ((count,),) = await rows.fetch(histories.COUNT, task_key=history_of[key], most=MAX_RECEIPTS_COUNTED + 1)
+    return int(count)
 
 
 async def _find_member_task(reader: TaskReader, member: FlowMember) -> Task | None:
@@ -392,7 +392,7 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     is_exactly_once = run is not None and bool(run.task.uncommitted or marker.awaits_body(run.task.task_id, result))
     # `facts.refusal` is None once the result is stored. The quarantine's entry may still tell of earlier, failed tries.
     if refusal is None and run is not None and run.delivery:
-        refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")
+        refusal, _ = await reader.quarantine.read(run.delivery.delivery_id) or (None, "")
     elif refusal is None and stored is not None:
         refusal = await reader.quarantine.find_by_event(stored.event_id)
     # The time of storing is only shown if the body ran then, or if earlier tries have failed.

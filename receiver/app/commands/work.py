@@ -227,9 +227,9 @@ async def _run_worker_and_receiver(
         nonlocal settings
         settings = await retry_while_unavailable(partial(ensure_subscription, app, settings))
 
-    async def prepare(monitor: Monitor) -> None:
+    async def prepare() -> None:
         if celery_worker is not None:
-            await celery_worker.check_start(monitor.lanes)
+            await celery_worker.check_peers()
         # Orbit has answered before, so silence now means an outage and not a wrong address, and is waited out.
         await retry_while_unavailable(partial(declare_schedules, app, settings), has_answered=True)
 
@@ -241,7 +241,7 @@ async def _run_worker_and_receiver(
         takes a task.
         """
         nonlocal has_started
-        if not await shutdown.unless(prepare(monitor)):
+        if not await shutdown.unless(prepare()):
             yield  # without a worker, so that `consume` only has to stop
             return
         has_started = True

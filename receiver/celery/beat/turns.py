@@ -13,12 +13,10 @@ from orbit.mysql.lane import Lane
 from orbit.runtime.logs import get_logger, importing_application
 from orbit.runtime.progress import watched
 from orbit.sdk.errors import InvalidConfiguration
-from receiver.app.tables import check_tables
 from receiver.celery.beat import schedulers
 from receiver.celery.beat.process import SchedulerProcess, start_fork_server
 from receiver.celery.records.beat import lease
 from receiver.celery.records.beat.lease import LEASE_S, read_lease
-from receiver.core.records.schema import receiver_beat, receiver_outbox, receiver_state
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -54,10 +52,6 @@ class BeatRunner:
             self._server = start_fork_server(celery, committing_class)
         except InvalidConfiguration:
             raise InvalidConfiguration("--beat needs fork(), so it works neither on Windows nor with gevent") from None
-
-    async def check_start(self, lanes: LanePool) -> None:
-        """Raise StartRefused or DatabaseError if no run could be committed. Safe to cancel."""
-        await check_tables(lanes, "--beat", (receiver_beat, receiver_outbox, receiver_state))
 
     @asynccontextmanager
     async def taking_turns(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:

@@ -18,7 +18,7 @@ from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from receiver.celery.records import control as table
-from receiver.core.records.access import if_migrated, retry_transient
+from receiver.core.records.access import retry_transient
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -97,9 +97,7 @@ class Listener:
     async def _poll(self) -> float:
         """Answer the new commands, and return the pause before the next poll."""
         self._forget_expired()
-        rows = await if_migrated(self._lanes.read(self._read_new_commands, budget_s=QUERY_TIMEOUT_S))
-        if rows is None:  # the table is missing, or the account may not read it
-            return UNAVAILABLE_PAUSE_S
+        rows = await self._lanes.read(self._read_new_commands, budget_s=QUERY_TIMEOUT_S)
         for message_id, queue_id, text in rows:
             self._seen_at[message_id] = time.monotonic()
             try:

@@ -52,9 +52,9 @@ pieces to the binary log again."""
 
 
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
-    """Process all rows that are due, if the table exists. Raises DatabaseError. Safe to cancel and to repeat."""
+    """Process all rows that are due. Raises DatabaseError. Safe to cancel and to repeat."""
     rows = RowReader(lane, {}, CALL_TIMEOUT_S)
-    fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE_SIZE)
+    fetch = partial(rows.fetch, statements.DUE_PAGE, now=await rows.now(), most=PAGE_SIZE)
     async for page in keyset_pages(fetch, at=LONG_AGO, id="", part=""):
         # A batch is limited by the bytes that it writes to the binary log, where an UPDATE has its row twice.
         sizes = [((part, result_id), 2 * size) for _, result_id, part, size in page]

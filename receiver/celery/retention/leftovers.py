@@ -3,8 +3,6 @@
 These are revocations, the commands and replies of remote control, and *bodies*, which here means the messages that are
 too large for the outbox.
 
-An installation works without these tables. So if one is missing or hidden from the account, there is nothing to delete.
-
 The application writes these tables, and must never get a deadlock from us. So rows are first locked without waiting,
 together with their entries in the index by time, and then each is deleted by its whole primary key.
 """
@@ -16,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from receiver.celery.records import control
-from receiver.core.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
+from receiver.core.records.access import LONG_AGO, execute_each, keyset_pages
 from receiver.core.records.outbox.states import NO_QUEUE, RowState
 from receiver.core.retention.common import Cleanup, can_still_run, run_paced
 from receiver.core.retention.removal import BATCH_SIZE, split_into_batches
@@ -52,7 +50,7 @@ class LeftoverCleanup(Cleanup):
                 await run_paced(self._commit(partial(bodies.reset_age, body)))
 
     async def _bodies_between(self, since: datetime, before: datetime) -> AsyncIterator[bodies.OldBody]:
-        fetch = partial(self._rows.fetch_if_migrated, bodies.SELECT_OLD, before=before, most=PAGE_SIZE)
+        fetch = partial(self._rows.fetch, bodies.SELECT_OLD, before=before, most=PAGE_SIZE)
         async for rows in keyset_pages(fetch, at=since, after=""):
             for body in map(bodies.OldBody._make, rows):
                 yield body
@@ -74,8 +72,8 @@ class LeftoverCleanup(Cleanup):
         """
         # A revocation with NO_QUEUE names no queue of Orbit. If this database also serves other queues, it could be
         # meant for one of their tasks, which are not checked below. So it is only deleted if ours is the only queue.
-        queues = [self._queue_id] if await if_migrated(self._outbox.other_queues()) else [self._queue_id, NO_QUEUE]
-        rows = await if_migrated(self._rows.fetch(revocations.OLDEST, queues=queues))
+        queues = [self._queue_id] if await self._outbox.other_queues() else [self._queue_id, NO_QUEUE]
+        rows = await self._rows.fetch(revocations.OLDEST, queues=queues)
         # Round down to whole days, so that the whole outbox is read only once a day.
         today = datetime.combine(await self._outbox.now(), time.min)
         before = min(datetime.combine(before, time.min), today - REVOCATION_REACH)
@@ -102,7 +100,7 @@ class LeftoverCleanup(Cleanup):
 
     async def remove_control_messages(self) -> None:
         """Remove the expired commands and replies. The table stays small anyway, but a reply can show arguments."""
-        await if_migrated(self._repeat(_delete_control_messages))
+        await self._repeat(_delete_control_messages)
 
 
 async def _delete_revocations(before: datetime, queues: list[str], tx: Transaction) -> int:

@@ -32,7 +32,6 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import fresh_connections
-from receiver.app.tables import check_tables
 from receiver.celery import backend
 from receiver.celery.apps import TRANSPORT
 from receiver.celery.control import counting
@@ -185,12 +184,9 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         with children.as_pool_process(self.app, self.hostname, slot), self._redirecting_output():
             yield
 
-    async def check_start(self, lanes: LanePool) -> None:
-        """Raise StartRefused or DatabaseError if our result backend or the scheduler cannot work. Safe to cancel."""
-        if self._beat is not None:
-            await self._beat.check_start(lanes)
+    async def check_peers(self) -> None:
+        """Warn if other workers lack our result backend. Safe to cancel."""
         if backend.is_used_by(self.app):
-            await check_tables(lanes, "the result backend", preflight.TABLES)
             await preflight.check_peers(self.app)
 
     @asynccontextmanager

@@ -12,9 +12,7 @@ from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
 from receiver.celery.control import peers
 from receiver.celery.sending.refused import NotOffered
-from receiver.core.records.schema import receiver_joins, receiver_members, receiver_outbox, receiver_results
 
-TABLES: Final = (receiver_outbox, receiver_results, receiver_joins, receiver_members)
 _MAX_WORKERS_NAMED: Final = 10
 NEWEST_TESTED: Final = (5, 7)
 """The package has no upper bound for Celery, so that it never holds back a security update. But it uses private names

@@ -76,10 +76,6 @@ TRY_LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE SKIP LOCKED")
 IS_BLOCKED: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}")
 
 
-COUNT_AND_AGE: Final = sql(
-    "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
-    f" FROM (SELECT created_at FROM receiver_outbox {WHERE_BLOCKED} LIMIT $most) AS found"
-)
 UNCHECKED: Final = sql(
     "SELECT COUNT(*) - COUNT(j.join_id), COALESCE(MAX(TIMESTAMPDIFF(SECOND,"
     " IF(j.join_id IS NULL, o.created_at, GREATEST(o.created_at, o.due_at)), UTC_TIMESTAMP(6))), 0)"
@@ -180,4 +176,4 @@ class BlockedNames(NamedTuple):
 
 async def read_announcements(rows: RowReader, keys: list[str]) -> list[AnnouncementRow]:
     """Raises NotCommitted. Safe to cancel."""
-    return [AnnouncementRow._make(row) for row in await rows.fetch_if_migrated(READ_ANNOUNCEMENTS, keys=keys)]
+    return [AnnouncementRow._make(row) for row in await rows.fetch(READ_ANNOUNCEMENTS, keys=keys)]

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from datetime import datetime
 from typing import Any, Final
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NotCommitted
 from receiver.core.records.access import RowReader, sql
 from receiver.core.records.join_states import after_join_id
 from receiver.core.records.outbox.states import NO_QUEUE, valid_time
@@ -60,11 +60,11 @@ only reuses the key, and the join is ignored.
 
 
 async def find_revocations(reader: RowReader, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
-    """Return the revocations of these targets, or None if the table is empty, missing or denied. Safe to cancel.
+    """Return the revocations of these targets, or None if the table is empty. Safe to cancel.
 
     The query combines every kind with every text, so the caller must ignore targets that it has not asked for.
     """
-    return _parse_revocations(await reader.fetch_if_migrated(FIND, **_find_parameters(targets)))
+    return _parse_revocations(await reader.fetch(FIND, **_find_parameters(targets)))
 
 
 async def find_revocations_and_awaited(
@@ -78,8 +78,7 @@ async def find_revocations_and_awaited(
         try:
             rows = await reader.fetch(FIND_WITH_AWAITED, ids=result_ids, **_find_parameters(targets))
         except NotCommitted as error:
-            # A problem of the results' table must not hide a revocation.
-            if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED, LOCK_WAIT_TIMEOUT}:
+            if error.errno != LOCK_WAIT_TIMEOUT:  # a lock on the results' table must not hide a revocation
                 raise
         else:
             awaited = [result_id for kind, result_id, _, _ in rows if kind == AWAITED]
@@ -108,6 +107,5 @@ async def find_written_at(reader: RowReader, key: str) -> datetime | None:
     if created_at is None:
         return None
     join_ids = [after_join_id(key, queue_id) for queue_id in (reader.scope["queue_id"], NO_QUEUE)]
-    rows = await reader.fetch_if_migrated(BLOCKED_AT, ids=join_ids, written_at=valid_time(created_at))
-    blocked_at = rows[0][0] if rows else None
+    ((blocked_at,),) = await reader.fetch(BLOCKED_AT, ids=join_ids, written_at=valid_time(created_at))
     return valid_time(blocked_at or created_at)

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
-from receiver.core.records.access import LONG_AGO, if_migrated, keyset_pages
+from receiver.core.records.access import LONG_AGO, keyset_pages
 from receiver.core.records.join_states import CHORD_PREFIX, OPEN_JOIN_STATES, SUCCEEDED, JoinState
 from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.states import CHORDS_AHEAD_S, NO_QUEUE, RowState
@@ -36,10 +36,10 @@ _log: Final = get_logger("receiver.repair.prune.joins")  # users' filters know t
 
 
 class JoinCleanup(Cleanup):
-    """Deletes the joins of one queue. If their tables are missing, there is nothing to delete."""
+    """Deletes the joins of one queue."""
 
     async def exist(self) -> bool:
-        return bool(await if_migrated(self._rows.fetch(pruning.SELECT_ANY)))
+        return bool(await self._rows.fetch(pruning.SELECT_ANY))
 
     async def remove_finished(self, cutoffs: Cutoffs) -> None:
         """Delete the joins whose waiting tasks no longer need the members' results."""
@@ -83,9 +83,7 @@ class JoinCleanup(Cleanup):
         since = await self._outbox.now() + timedelta(seconds=CHORDS_AHEAD_S)
         async for page in self._outbox.pages(RowState.BLOCKED, since=since, queues=(self._queue_id, NO_QUEUE)):
             old = [entry for entry in page if entry.created_at < before]
-            rows = await if_migrated(self._rows.fetch(pruning.WAITING_KEYS, keys=[entry.key for entry in old]))
-            if rows is None:  # the table of joins is missing
-                return
+            rows = await self._rows.fetch(pruning.WAITING_KEYS, keys=[entry.key for entry in old])
             waiting = {key for (key,) in rows}
             for entries in await split_outbox_entries(self._rows, [entry for entry in old if entry.key not in waiting]):
                 if await run_paced(self._commit(partial(remove_entries, entries))):

@@ -130,7 +130,7 @@ class UnsentTasks:
         label_json = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
         for state in (RowState.WAITING, RowState.REFUSED, RowState.DISCARDED):
             for of_queue in self.queue_ids:
-                keys = await self._rows.fetch_if_migrated(
+                keys = await self._rows.fetch(
                     KEYS_CONTAINING_TEXT, state=state.value, of_queue=of_queue, member=label_json
                 )
                 for task in await self.find_by_keys([key for (key,) in keys]):
@@ -139,7 +139,7 @@ class UnsentTasks:
         return None
 
     async def _read(self, statement: Statement, **parameters: Parameter) -> list[UnsentTask]:
-        return [_parse_row(*row) for row in await self._rows.fetch_if_migrated(statement, **parameters)]
+        return [_parse_row(*row) for row in await self._rows.fetch(statement, **parameters)]
 
 
 def _parse_row(text: bytes | None, *columns: Any) -> UnsentTask:

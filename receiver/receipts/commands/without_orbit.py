@@ -16,6 +16,7 @@ from orbit.runtime.settings import unless_blank
 from orbit.sdk import InvalidConfiguration
 from receiver.core.config.retention import MESSAGES_VARIABLE
 from receiver.core.records.access import RowReader
+from receiver.core.records.catalog import read_readable_tables
 from receiver.core.records.privileges import select_any
 from receiver.core.records.schema import receiver_inbox, receiver_outbox, receiver_state
 from receiver.core.records.state import CALL_TIMEOUT_S
@@ -70,7 +71,9 @@ def database_has_orbit() -> bool:
 async def _has_receiver_rows() -> bool:
     async with Lane(load_dsn(os.environ), name="receiver-doctor") as lane:
         reader = RowReader(lane, {}, CALL_TIMEOUT_S)
+        # `first_time` alone needs none of these tables.
+        readable = await lane.read(read_readable_tables, budget_s=CALL_TIMEOUT_S)
         for table in (receiver_state, receiver_inbox, receiver_outbox):
-            if await reader.fetch_if_migrated(select_any(table.name)):
+            if table.name in readable and await reader.fetch(select_any(table.name)):
                 return True
     return False

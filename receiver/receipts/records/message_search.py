@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from receiver.core.records.access import if_migrated, sql
+from receiver.core.records.access import sql
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -36,4 +36,4 @@ class StoredMessage(NamedTuple):
 
 async def read_messages(rows: RowReader, source: str | None, key: str) -> list[StoredMessage]:
     read = rows.fetch(IN_ALL_SOURCES, key=key) if source is None else rows.fetch(IN_ONE_SOURCE, source=source, key=key)
-    return [StoredMessage(*row) for row in await if_migrated(read, or_denied=False) or ()]
+    return [StoredMessage(*row) for row in await read]

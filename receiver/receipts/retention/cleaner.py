@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
+from orbit.mysql.errors import TABLE_DENIED, NotCommitted
 from orbit.runtime.logs import get_logger
 from receiver.core.command.pruning import ACCOUNT_ADVICE, PruneRun
-from receiver.core.command.run import print_stderr
-from receiver.core.records.access import if_migrated
 from receiver.core.repair import RepairRefused
 from receiver.core.retention.cleaner import Cleaner
 from receiver.core.retention.removal import Cutoffs
@@ -16,7 +14,7 @@ from receiver.core.retention.requirements import advice_to_grant
 from receiver.core.retention.retention import RetentionJob
 from receiver.receipts.retention.databases import other_aliases, remove_messages_in
 from receiver.receipts.retention.messages import OldMessages
-from receiver.receipts.retention.receipts import ReceiptCleanup, may_write_receipts
+from receiver.receipts.retention.receipts import ReceiptCleanup
 
 _log: Final = get_logger("receiver.repair.prune.retention")  # users' filters know this name
 
@@ -26,15 +24,8 @@ class ReceiptsCleaner(Cleaner):
 
     async def before_sweep(self, job: RetentionJob, cutoffs: Cutoffs) -> None:
         self._is_denied = False
-        receipts = ReceiptCleanup(job.client, job.lanes, job.commit, cutoffs)
-        # If the application uses `once` and we cannot read the receipts, any key could have some, so the pass must
-        # stop. Deleting a task frees its key, and a new task with that key would find the old receipts and skip its
-        # steps.
-        if may_write_receipts() and await receipts.is_table_hidden():
-            advice = await advice_to_grant(job.lanes, "SELECT, DELETE")
-            raise RepairRefused(f"the account lacks SELECT on receiver_receipts; {advice}")
         try:
-            await receipts.remove()
+            await ReceiptCleanup(job.client, job.lanes, job.commit, cutoffs).remove()
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise
@@ -60,16 +51,7 @@ class ReceiptsCleaner(Cleaner):
         }
         async with run.session(**advice) as (client, lane, commit, cutoff):
             # `Cutoffs` can keep failed tasks for longer than others, but this command has one period for both.
-            receipts = ReceiptCleanup(client, lane, commit, Cutoffs(finished=cutoff, failed=cutoff))
-            # If the account cannot read the receipts, they stay, while the other rows of their tasks are pruned. A new
-            # task with the same key would then find them and skip its steps. This command does not load the
-            # application, and cannot know whether it uses `once`. So it only warns.
-            if await receipts.is_table_hidden():
-                print_stderr(
-                    "the receiver's account cannot read receiver_receipts; if you use once, grant it SELECT and prune"
-                    " again, or a task that reuses a key can skip its steps"
-                )
-            await receipts.remove()
+            await ReceiptCleanup(client, lane, commit, Cutoffs(finished=cutoff, failed=cutoff)).remove()
 
 
 async def remove_messages(job: RetentionJob) -> None:
@@ -78,15 +60,10 @@ async def remove_messages(job: RetentionJob) -> None:
         return
     messages = OldMessages(job.lanes, period)
     try:
-        # With the default period, the application perhaps never calls `first_time`. So a missing table or privilege
-        # is only an error if it has chosen a period itself.
-        is_chosen = job.settings.chosen_message_retention is not None
-        if not await (messages.exist() if is_chosen else if_migrated(messages.exist())):
+        if not await messages.exist():
             return
         count = await messages.remove(job.commit)
     except NotCommitted as error:
-        if error.errno == NO_SUCH_TABLE:
-            raise RepairRefused("the database lacks receiver_messages; run: receiver migrate") from error
         if error.errno != TABLE_DENIED:
             raise
         advice = await advice_to_grant(job.lanes, "SELECT, DELETE")

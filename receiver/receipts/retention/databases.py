@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING
 from orbit.mysql.checks.server import read_facts
 from orbit.mysql.errors import TABLE_DENIED, DatabaseError
 from orbit.mysql.lane import Lane
-from receiver.core.records.access import RowReader, if_migrated
-from receiver.core.records.privileges import select_any
-from receiver.core.records.schema import receiver_inbox
+from receiver.core.records.catalog import read_visible_tables
+from receiver.core.records.schema import receiver_inbox, receiver_messages
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.repair import RepairRefused
 from receiver.core.settings import SETTINGS_ERRORS
@@ -39,7 +38,7 @@ async def remove_messages_in(alias: str, period: timedelta, *, dry_run: bool = F
     try:
         async with Lane(load_alias_dsn(alias), name="receiver-prune") as lane:
             messages = OldMessages(lane, period)
-            if not await if_migrated(messages.exist()) or not await may_prune(lane):
+            if not await has_messages(lane) or not await messages.exist() or not await may_prune(lane):
                 return 0
             return await (messages.count() if dry_run else messages.remove(partial(lane.run, budget_s=CALL_TIMEOUT_S)))
     except DatabaseError as error:
@@ -54,6 +53,11 @@ def describe_database(alias: str) -> str:
     return f"DATABASES[{alias!r}]" if alias else "the receiver's database"
 
 
+async def has_messages(lane: Lane) -> bool:
+    """Whether a project's other database has their table. If its account sees none, `first_time` cannot write there."""
+    return receiver_messages.name in await lane.read(read_visible_tables, budget_s=CALL_TIMEOUT_S)
+
+
 async def may_prune(lane: Lane) -> bool:
     """Whether we may delete messages in this database, which is not the receiver's."""
     return not (await has_own_receiver(lane) or await _is_read_only(lane))
@@ -61,7 +65,7 @@ async def may_prune(lane: Lane) -> bool:
 
 async def has_own_receiver(lane: Lane) -> bool:
     """Whether the database has an inbox. Its keys are then the receiver's own, or those of another application."""
-    return await if_migrated(RowReader(lane, {}, CALL_TIMEOUT_S).fetch(select_any(receiver_inbox.name))) is not None
+    return receiver_inbox.name in await lane.read(read_visible_tables, budget_s=CALL_TIMEOUT_S)
 
 
 async def _is_read_only(lane: Lane) -> bool:

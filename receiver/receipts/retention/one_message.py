@@ -13,7 +13,7 @@ from receiver.core.settings import PRUNE_DSN_VARIABLE, SETTINGS_ERRORS
 from receiver.django.config import load_alias_dsn
 from receiver.receipts.records import old_messages
 from receiver.receipts.records.message_search import StoredMessage, read_messages
-from receiver.receipts.retention.databases import describe_database, may_prune, other_aliases
+from receiver.receipts.retention.databases import describe_database, has_messages, may_prune, other_aliases
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -34,6 +34,8 @@ async def remove_message(dsn: DSN, source: str, key: str, *, dry_run: bool) -> R
     for alias in ("", *other_aliases()):
         try:
             async with Lane(load_alias_dsn(alias) if alias else dsn, name="receiver-prune") as lane:
+                if alias and not await has_messages(lane):
+                    continue
                 for message in await read_messages(RowReader(lane, {}, CALL_TIMEOUT_S), source, key):
                     if alias and not await may_prune(lane):
                         protected[message] = alias

@@ -20,18 +20,16 @@ The receipts are deleted when all runs of the history are finished:
 
 from __future__ import annotations
 
-import sys
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.mysql.errors import TABLE_DENIED, NotCommitted
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import TaskState
 from receiver.core.records import quarantine, view_sql
-from receiver.core.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
-from receiver.core.records.holds import ANY_RECEIPT, PAGE_SIZE, keys_with_receipts
+from receiver.core.records.access import LONG_AGO, execute_each, keyset_pages
+from receiver.core.records.holds import PAGE_SIZE, keys_with_receipts
 from receiver.core.records.outbox.states import DERIVED_PREFIX, NO_QUEUE, RowState, is_derived
 from receiver.core.restore.deliveries import events_in_orbit
 from receiver.core.restore.permanent_loss import PermanentLosses
@@ -68,14 +66,6 @@ class _Run(NamedTuple):
     state: str = RowState.SUBMITTED
 
 
-def may_write_receipts() -> bool:
-    """Whether the application uses `once` or `first_time`, judged by whether this process has imported their modules.
-
-    The receiver never imports these modules by itself, so only the application's code can have done that.
-    """
-    return "receiver.receipts.decorator" in sys.modules or "receiver.receipts.first_time.function" in sys.modules
-
-
 class ReceiptCleanup(Cleanup):
     """One pass over the receipts. It must run before any outbox rows or views are deleted."""
 
@@ -84,21 +74,11 @@ class ReceiptCleanup(Cleanup):
         self._cutoffs = cutoffs
         self._successors: dict[bool, dict[str, set[str]]] = {}
 
-    async def is_table_hidden(self) -> bool:
-        """Whether the account may not read the table. MySQL then does not even tell whether it exists."""
-        try:
-            await if_migrated(self._rows.fetch(ANY_RECEIPT), or_denied=False)
-        except NotCommitted as error:
-            if error.errno != TABLE_DENIED:
-                raise
-            return True
-        return False
-
     async def remove(self) -> None:
-        """Delete the receipts of the finished histories. A table that is missing or hidden has none."""
+        """Delete the receipts of the finished histories."""
         cutoff_ms = max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000))
         before_id = f"{cutoff_ms:012x}"  # a task's id begins with the time of its creation in this form
-        fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
+        fetch = partial(self._rows.fetch, histories.WRITERS, before_id=before_id)
         async for page in keyset_pages(fetch, after=""):
             writers = [ReceiptWriter._make(row) for row in page]
             finished = await run_paced(self._finished_writers(writers, thorough=False))
@@ -232,7 +212,7 @@ class ReceiptCleanup(Cleanup):
         # If the retention has not got this far, Orbit has not deleted the task but lost it, as in a restore.
         if await self._removed_until() < run.seen_at:
             return False
-        return not await self._rows.fetch_if_migrated(
+        return not await self._rows.fetch(
             quarantine.HAS_RESULT_OF_TASK, task_id=run.task_id, since=self._cutoffs.failed
         )
 

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from receiver.core.records import state
-from receiver.core.records.access import if_migrated, sql
+from receiver.core.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -81,7 +81,7 @@ def parse_lease(value: str, renewed_at: datetime, now: datetime) -> Lease:
 
 async def read_lease(transaction: Transaction, scope: Mapping[str, str]) -> Lease | None:
     """Return the lease, or None if the workers do not use `--beat`."""
-    row = await if_migrated(transaction.fetch_one(_READ_LEASE, {**scope, "name": LEASE_NAME}))
+    row = await transaction.fetch_one(_READ_LEASE, {**scope, "name": LEASE_NAME})
     return None if row is None else parse_lease(*row)
 
 

@@ -31,14 +31,6 @@ MEMBERS_NAMED: Final = 5
 _JOIN_COLUMNS: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
 _JOINS_IN_STATE: Final = "receiver_joins FORCE INDEX (by_state) WHERE state = $state"
 
-PROBE_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
-"""Fails if a table is missing."""
-TABLES_EXIST: Final = sql(
-    "SELECT COUNT(*) = 3 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
-    " AND TABLE_NAME IN ('receiver_outbox', 'receiver_joins', 'receiver_members')"
-)
-"""Asks the same without failing, for use inside a transaction."""
-
 BY_ID: Final = sql(f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)")
 BY_KEY: Final = sql(
     f"SELECT {_JOIN_COLUMNS}"
@@ -115,7 +107,7 @@ class ListedJoin(NamedTuple):
 
 
 async def fetch_newest(rows: RowReader, state: JoinState, most: int) -> list[ListedJoin]:
-    listed = await rows.fetch_if_migrated(NEWEST_IN_STATE, state=state.value, most=most)
+    listed = await rows.fetch(NEWEST_IN_STATE, state=state.value, most=most)
     return [
         ListedJoin(Join._make(join), bool(is_blocked), bool(is_cancelled)) for *join, is_blocked, is_cancelled in listed
     ]

@@ -237,19 +237,6 @@ async def test_an_entry_can_be_a_chord(team):
         await eventually(lambda: team.sql(callbacks), lambda rows: len(rows) > 1)
 
 
-@pytest.mark.long
-async def test_only_a_worker_with_beat_needs_the_table(team):
-    await team.sql("RENAME TABLE receiver_beat TO away")
-    try:
-        async with team.process("often", "-B") as worker:
-            assert (await worker.ended())[0] == 1
-        async with team.process("often") as other:
-            await other.logged(message("working"))
-    finally:
-        await team.sql("RENAME TABLE away TO receiver_beat")
-    assert "receiver_beat" in " ".join(worker.noise)
-
-
 async def test_an_entry_without_a_next_run_shows_its_error_and_blocks_no_other(team):
     async with team.worker("april-31 often") as worker:
         await team.goes_on()

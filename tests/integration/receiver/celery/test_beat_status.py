@@ -6,7 +6,6 @@ import pytest
 from receiver.celery.beat.status import BeatStore
 from receiver.celery.records.beat.lease import LEASE_S
 from receiver.cli.commands.status import collect_status
-from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.scraped import Scraped
 from tests.support.receiver.fixtures.beat_rows import JUST_RENEWED, write_entry, write_lease
@@ -17,17 +16,6 @@ from tests.support.receiver.fixtures.process import ReceiverProcess, message, re
 
 FAILURE = "the scheduler has raised KeyError"
 MARKUP = '<img src=x onerror="alert(1)">'
-
-
-async def test_a_database_without_the_table_has_nothing_to_report(desk):
-    await sql(desk.dsn, "RENAME TABLE receiver_beat TO elsewhere")
-    try:
-        status, page = await collect_status(desk.settings, None), await desk.open("schedules")
-        assert not await BeatStore(desk.lanes, desk.settings.scope, budget_s=30).dismiss()
-    finally:
-        await sql(desk.dsn, "RENAME TABLE elsewhere TO receiver_beat")
-    assert (status["problems"], [name for name in status if "beat" in name]) == ([], [])
-    assert (page.status, "In charge" in page.text) == (200, False)
 
 
 async def test_only_a_long_gap_or_a_failure_is_a_problem(desk):

@@ -188,16 +188,16 @@ async def test_with_several_queues_a_command_must_name_one(variables, shop, cred
 
 
 @pytest.mark.long
-async def test_before_the_migration_only_the_client_complains(variables, shop):
-    await shop.sql("RENAME TABLE receiver_control TO later")
-    async with working(variables, answers=False) as process:
+async def test_a_table_that_goes_missing_is_reported_and_stops_no_task(variables, shop):
+    async with working(variables) as process:
+        await shop.sql("RENAME TABLE receiver_control TO later")
         with pytest.raises(OSError, match="migrate"):
             await to_thread(app.control.ping)
+        await process.logged(message("remote control does not answer"))
         await to_thread(jobs.mail.delay)
         await eventually(lambda: shop.sql("SELECT 1 FROM receiver_inbox"))
         await shop.sql("RENAME TABLE later TO receiver_control")
         assert await to_thread(ask().ping) == PONG
-    assert complaints(process) == []
 
 
 @pytest.mark.long

@@ -3,14 +3,15 @@
 import importlib
 import json
 import sys
-from asyncio import to_thread
+from asyncio import create_task, to_thread
 
 import pytest
 from celery import chain
 
 from receiver.app.gate import gate_of
-from receiver.app.revoked import RevocationReader
+from receiver.app.revoked import RevocationLookup, RevocationReader
 from receiver.celery import app_of, joining
+from receiver.outbox.records.revocations import Target
 from receiver.testing import apply, run_tasks
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.manual_examples import engine_of
@@ -143,6 +144,17 @@ async def test_a_retry_counts_as_sent_with_its_first_task(jobs, shop, removed):
         await shop.sql("DELETE FROM receiver_outbox WHERE state = 'submitted'")
     await run_all(jobs, shop)
     assert jobs.lines("ran") == ["used again"]
+
+
+async def test_a_missing_table_is_not_taken_for_no_revocations(jobs, shop, receiver):
+    revoked = RevocationReader(receiver.lane(), "a" * 32)
+    await revoked.start()  # it sees an empty table
+    await to_thread(jobs.app.control.revoke, "unwanted")
+    await shop.sql("RENAME TABLE receiver_revocations TO away")
+    finding = create_task(revoked.find(RevocationLookup("key", (Target("id", "unwanted"),), 3600)))
+    await eventually(lambda: to_thread(lambda: revoked.problem))
+    await shop.sql("RENAME TABLE away TO receiver_revocations")
+    assert await finding is not None
 
 
 async def test_a_plain_revocation_neither_undoes_nor_renews_a_termination(jobs, shop, receiver):

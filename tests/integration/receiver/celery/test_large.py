@@ -93,12 +93,11 @@ async def test_a_task_without_its_message_fails_for_celery_too(shop, receiver, d
     assert (result.state, "MESSAGE_MISSING" in str(result.result)) == ("FAILURE", True)
 
 
-async def test_before_the_migration_only_a_large_message_is_refused(shop, receiver):
+async def test_a_sender_without_the_table_is_told_to_migrate(shop, receiver):
     await receiver.sql("DROP TABLE receiver_bodies")
     with pytest.raises(OperationalError, match="receiver migrate"):
         await to_thread(jobs.measure.delay, TEXT)
-    await to_thread(jobs.measure.delay, "x" * 500_000)
-    assert await run(shop) == [("large.measure", None)]
+    assert await shop.sql("SELECT 1 FROM receiver_outbox") == []
 
 
 @pytest.fixture

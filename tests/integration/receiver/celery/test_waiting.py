@@ -55,11 +55,9 @@ async def test_only_the_values_that_a_reader_waits_for_are_urgent(site, gate):
     assert [row["type"] for row in plan if row["table"] == "receiver_results"] == ["range"]
 
 
-async def test_a_revocation_is_found_with_and_without_the_table_of_results(site, gate, receiver):
+async def test_a_revocation_is_found_while_a_caller_waits(site, gate):
     await wait_in_vain(site.app.AsyncResult("revoked"))
     await to_thread(site.app.control.revoke, "revoked")
-    assert await gate.check(task_with("revoked")) is not None
-    await admin.sql(receiver.dsns.admin, "DROP TABLE receiver_results")
     assert await gate.check(task_with("revoked")) is not None
 
 

@@ -48,6 +48,8 @@ async def test_nobody_sees_or_changes_more_than_the_permission_allows(site, serv
 
         for token in ("", "x" * 64):
             assert (await alice.open("change", question.form | {"csrfmiddlewaretoken": token})).status == 403
+        foreign = await alice.http.post(TASKS + "change", data=question.form, headers={"Origin": "http://other.test"})
+        assert foreign.status_code == 403
         await alice.http.get(TASKS + "change", params=question.form)
         assert (await site.sql("SELECT * FROM receiver_revocations"), await site.recorded()) == ([], before)
 

@@ -115,7 +115,7 @@ async def test_the_counts_stay_true_through_a_redelivery_and_a_cancel(shop):
 async def test_a_replay_does_not_count_failing_results_again(shop):
     first, _ = await shop.fail("order-1", "order-2")
     await shop.run("replay --all")
-    # An older release filed what a replay had refused under the event's id.
+    # A stored form: what a replay has refused is filed under the event's id.
     await shop.tables.sql("UPDATE receiver_quarantine SET delivery_id = event_id WHERE task_id = %s", first)
     async with dashboard(shop.variables) as visitor:
         counts, status = await figures(shop, visitor)

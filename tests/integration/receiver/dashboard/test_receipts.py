@@ -9,7 +9,6 @@ import pytest
 from receiver.tracking import history
 from receiver.tracking.state import DisplayState
 from receiver.tracking.summary import read_summary
-from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps.receipt_jobs import endless, endless_in_app, gains_key, load, reject, working
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
@@ -59,9 +58,6 @@ async def test_the_steps_of_all_runs_are_counted_and_a_deploy_is_no_failure(desk
 
     monkeypatch.setattr(history, "MAX_RECEIPTS_COUNTED", 2)
     assert "Steps committed 2+" in (await desk.open("task?id=app")).text
-    await sql(desk.dsn, "DROP TABLE receiver_receipts")
-    page = await desk.open("task?id=app")
-    assert (page.status, "Steps committed" in page.text) == (200, False)
 
 
 @pytest.mark.long

@@ -131,10 +131,6 @@ async def test_a_blocked_row_that_no_worker_checks_becomes_a_problem(desk):
     await desk.sql("UPDATE receiver_outbox SET created_at = created_at - INTERVAL 2 MINUTE WHERE state = 'blocked'")
     assert (await desk.status())[0] == 1
 
-    await desk.sql("DROP TABLE receiver_joins, receiver_members")
-    code, found = await desk.status()
-    assert (code, [one.endswith("receiver migrate") for one in found["problems"]]) == (1, [True])
-
 
 @pytest.mark.parametrize("has_join", [True, False])
 async def test_a_person_starts_one_blocked_task_and_gives_up_another(desk, has_join):
@@ -176,13 +172,6 @@ async def test_a_chord_is_found_by_its_ids_and_can_only_be_given_up(desk, paddin
     answers = [await desk.run(f"outbox {one} {listed['key']}") for one in ("retry", "discard")]
     assert [(one.code, one.out) for one in answers] == [(1, ""), (0, "discarded=1\n")]
     assert await desk.sql("SELECT state FROM receiver_joins") == [{"state": "closed"}]
-
-
-async def test_a_blocked_task_is_shown_and_discarded_without_the_tables(desk):
-    await desk.write(step.statement("fine", key="a"), step.statement("fine", key="b", after=["a"]))
-    await desk.sql("DROP TABLE receiver_joins, receiver_members")
-    assert [one["state"] for one in (await desk.run("outbox list --json")).objects] == ["blocked", "waiting"]
-    assert (await desk.run("outbox discard b")).out == "discarded=1\n"
 
 
 @pytest.mark.long

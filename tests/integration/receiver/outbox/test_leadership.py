@@ -186,15 +186,3 @@ async def test_with_few_connections_no_relay_leads(application):
         await application.commit("one")
         await application.all_submitted()
         assert await locks(application) == []
-
-
-@pytest.mark.long
-async def test_a_leader_goes_on_if_its_poll_cannot_read_the_list_of_receivers(application, receiver, monkeypatch):
-    monkeypatch.setattr("receiver.outbox.relay.BATCH_S", 0)  # each poll asks for the list
-    async with application.receiver():
-        await leader(application)
-        await application.commit("before")
-        await application.all_submitted()
-        await admin.sql(receiver.dsns.admin, "DROP TABLE receiver_state")
-        await application.commit("after", queue_id=application.queue_id)  # no other row can do without the table
-        await application.all_submitted()

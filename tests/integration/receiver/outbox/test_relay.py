@@ -13,7 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
-from receiver import metadata, outbox
+from receiver import outbox
 from receiver.core.records.outbox import rows
 from receiver.core.records.outbox.states import LEASE_S, RowState
 from receiver.outbox import relay, unclaimed
@@ -245,10 +245,6 @@ async def test_doctor_notes_a_missing_permission_before_any_task_waits(
     notes = [(one["state"], "tasks:submit" in one["detail"]) for one in doctor.objects if one["check"] == "outbox"]
     assert (doctor.code, notes, await application.tasks()) == (0, [("ok", True)] if lacks else [], [])
 
-    await application.sql("DROP TABLE receiver_outbox")
-    (doctor,) = await ran("doctor", variables=variables)
-    assert (doctor.code, "tasks:submit" in doctor.out) == (0, False)
-
 
 async def application_of(receiver, platform_dsn, node, folder, credentials):
     api = Api(node.base_url, credentials)
@@ -319,29 +315,6 @@ async def test_the_metrics_count_what_waits_and_what_is_refused(application):
     assert [found["receiver_outbox_tasks", state] for state in ("waiting", "refused")] == [1, 1]
     assert found["receiver_outbox_submitted_total"] == 1
     assert found["receiver_outbox_oldest_waiting_seconds"] >= 3600
-
-
-@pytest.mark.long
-async def test_who_has_no_outbox_sees_nothing_of_it(application, ran):
-    (unused,) = await ran("status", variables=application.variables)
-    await application.sql("DROP TABLE receiver_outbox")
-    async with ReceiverProcess("consume", variables=application.variables) as process:
-        await process.logged(message("consuming"))
-        answers = await ran("status", "doctor", "prune --older-than 1d", variables=application.variables)
-        process.send(signal.SIGTERM)
-        await process.ended()
-    assert [one.code for one in answers] == [0, 0, 0]
-    log = [line for line in process.log if line["message"] != "relay started"]  # it marks the end of every start
-    assert "outbox" not in str([unused, answers, log])
-
-
-async def test_doctor_says_if_the_account_cannot_see_the_outbox(application, receiver, ran):
-    dsn = receiver.dsns.run
-    await receiver.sql(f"REVOKE ALL ON `{dsn.database}`.* FROM '{dsn.user}'")
-    for table in metadata.tables.keys() - {"receiver_outbox"}:
-        await receiver.sql(f"GRANT SELECT, INSERT, UPDATE ON {table} TO '{dsn.user}'")
-    status, doctor = await ran("status", "doctor --json", variables=application.variables)
-    assert (status.code, [one["state"] for one in doctor.objects if one["check"] == "outbox"]) == (0, ["ok"])
 
 
 @pytest.mark.long

@@ -56,13 +56,3 @@ async def test_prune_removes_them_if_its_account_may(variables, receiver, shop):
     assert (await ran.one("prune", "--older-than", "2d", variables=variables | deleting)).code == 0
     left = await shop.sql("SELECT sha256 AS name FROM receiver_bodies UNION ALL SELECT slot FROM receiver_control")
     assert [row["name"] for row in left] == ["needed", "needed"]
-
-
-@pytest.mark.long
-async def test_without_the_tables_nothing_fails_and_the_doctor_advises(variables, receiver):
-    await ran.one("init", "--subscribe", variables=variables)
-    await receiver.sql("DROP TABLE receiver_revocations, receiver_bodies, receiver_control")
-    for command in (["status"], ["verify"], ["prune", "--older-than", "2d"], ["doctor"]):
-        answer = await ran.one(*command, variables=variables)
-        assert answer.code == 0, answer
-    assert "receiver_bodies" in answer.out

@@ -87,7 +87,7 @@ async def test_a_short_period_for_tasks_removes_no_young_message(receiver, varia
     assert await left(receiver) == {"young"}
 
 
-async def test_a_worker_only_misses_the_table_or_a_privilege_if_the_application_needs_it(receiver, variables):
+async def test_a_worker_only_needs_delete_once_a_message_is_old(receiver, variables):
     async def remove_as_worker(**chosen):
         given = {"ORBIT_RECEIVER_DSN": run.render(), "RECEIVER_RETENTION": "7d"} | chosen
         settings = load_consume_settings(variables | given)
@@ -99,14 +99,6 @@ async def test_a_worker_only_misses_the_table_or_a_privilege_if_the_application_
     await remove_as_worker()
     with pytest.raises(RepairRefused, match="DELETE on receiver_messages"):
         await remove_as_worker(RECEIVER_MESSAGE_RETENTION="30d")
-
-    await receiver.sql("DROP TABLE receiver_messages")
-    await remove_as_worker()
-    with pytest.raises(RepairRefused, match="receiver migrate"):
-        await remove_as_worker(RECEIVER_MESSAGE_RETENTION="30d")
-
-    await receiver.sql(f"REVOKE SELECT ON `{run.database}`.* FROM %s@'%%'", run.user)
-    await remove_as_worker()
 
 
 @pytest.mark.parametrize("level", ["READ-COMMITTED", "REPEATABLE-READ"])

@@ -1,12 +1,11 @@
 """The receipts of `once` go with their history, and never earlier."""
 
-import sys
 from datetime import timedelta
 
 import pytest
 
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.pool import LanePool
-from receiver import first_time
 from receiver.core.config.retention import Retention
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.fence import Fence
@@ -144,7 +143,7 @@ async def test_prune_removes_them_if_its_account_may(desk, settled, ran, receive
 
 
 @pytest.mark.long
-async def test_only_those_who_use_once_need_the_table_and_delete_on_it(desk, settled, receiver):
+async def test_only_those_who_use_once_need_delete_on_its_table(desk, settled, receiver):
     account = receiver.dsns.run
     for (table,) in await sql(desk.dsn, "SHOW TABLES"):
         if table != "receiver_receipts":
@@ -157,14 +156,9 @@ async def test_only_those_who_use_once_need_the_table_and_delete_on_it(desk, set
             await kept_after(desk, NOTHING, lanes)
     assert await sql(desk.dsn, "SELECT operation_key FROM receiver_outbox") == [("keyed",)]
 
-    await sql(desk.dsn, "DROP TABLE receiver_receipts")
-    async with desk.connect() as (settings, client, *_):
-        await RetentionJob(client, desk.lanes, settings, Fence(settings.scope).check).run_once(NOTHING)
-    assert await sql(desk.dsn, "SELECT 1 FROM receiver_outbox") == []
-
 
 @pytest.mark.long
-async def test_no_key_is_freed_while_its_receipts_cannot_be_read(desk, settled, ran, receiver, monkeypatch):
+async def test_no_key_is_freed_while_its_receipts_cannot_be_read(desk, settled, ran, receiver):
     account = receiver.dsns.run
     await sql(desk.dsn, "REVOKE ALL PRIVILEGES, GRANT OPTION FROM %s", account.user)
     for (table,) in await sql(desk.dsn, "SHOW TABLES"):
@@ -173,18 +167,9 @@ async def test_no_key_is_freed_while_its_receipts_cannot_be_read(desk, settled, 
     async with working(desk), LanePool(account, 2, name="test") as lanes:
         await desk.commit(book.statement("keyed", key="keyed"))
         await settled(1)
-        with pytest.raises(RepairRefused, match="lacks SELECT on receiver_receipts"):
+        with pytest.raises(NotCommitted, match="1142"):
             await kept_after(desk, NOTHING, lanes)
-        assert await sql(desk.dsn, "SELECT operation_key FROM receiver_outbox") == [("keyed",)]
-
         variables = desk.variables | {"ORBIT_RECEIVER_DSN": account.render()}
         pruned = await ran.one("prune", "--older-than", "2d", variables=variables)
-        assert "cannot read receiver_receipts" in str(pruned.said)
-
-        monkeypatch.delitem(sys.modules, "receiver.receipts.decorator")  # as in an application with only first_time
-        with pytest.raises(RepairRefused, match="lacks SELECT on receiver_receipts"):
-            await kept_after(desk, NOTHING, lanes)
-
-        monkeypatch.delitem(sys.modules, first_time.__module__)  # as in an application with neither
-        await kept_after(desk, NOTHING, lanes)
-        assert await sql(desk.dsn, "SELECT 1 FROM receiver_outbox") == []
+        assert (pruned.code, "receiver_receipts" in str(pruned.said)) == (1, True)
+        assert await sql(desk.dsn, "SELECT operation_key FROM receiver_outbox") == [("keyed",)]
