@@ -15,8 +15,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.logs import get_logger
 from orbit.runtime.retry import retry
-from orbit.sdk import HTTPError, OrbitError, new_operation_key
-from orbit.sdk.events.handling import NeverAtOnce
+from orbit.sdk import HTTPError, OrbitError, RetryLater, new_operation_key
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.core.consume.deliveries import RetryRules
 from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
@@ -79,7 +78,7 @@ class OwnRetries(RetryRules):
 
     async def _prepare_release(
         self, delivery: Delivery, decision: Retrying | GivingUp, *, has_decrypted: bool
-    ) -> NeverAtOnce:
+    ) -> RetryLater:
         """Prepare the release of a delivery, and return the exception that tells the SDK to release it.
 
         The cause RETRYING marks a retry that the function has asked for, and DISCARDED one that `finish` will discard.
@@ -100,7 +99,7 @@ class OwnRetries(RetryRules):
         if isinstance(decision, Retrying):
             _log.info("task will be tried again", **log_fields, delay_s=decision.delay_s, reason=failure.signature)
             await self._grant_attempts_if_needed(delivery)
-            return NeverAtOnce(decision.delay_s, cause=RETRYING)
+            return RetryLater(decision.delay_s, cause=RETRYING)
         try:
             # Before the entry is written, because a dump that is being loaded may have one with the same key.
             await self._quarantine.lane.read(self._fence.check, budget_s=CALL_S)
@@ -111,15 +110,15 @@ class OwnRetries(RetryRules):
         except Refusal as refusal:
             # The body may only have failed because it met half-restored tables, so this try does not count.
             _log.warning("failure of a task not recorded", **log_fields, reason=str(refusal))
-            return NeverAtOnce(retry_delay(delivery.attempt), started=False)
+            return RetryLater(retry_delay(delivery.attempt), started=False)
         except DatabaseError as problem:
             # Nothing may be discarded without that record, so the delivery comes again like any that has failed.
             _log.warning("failure of a task not recorded", **log_fields, reason=str(problem))
-            return NeverAtOnce(retry_delay(delivery.attempt), cause=f"{failure.outcome}: {failure.signature}")
+            return RetryLater(retry_delay(delivery.attempt), cause=f"{failure.outcome}: {failure.signature}")
         _log.error(
             "task has failed for good", **log_fields, reason=failure.signature, **self._exception_fields(failure)
         )
-        return NeverAtOnce(_DELAY_UNTIL_DISCARD_S, cause=DISCARDED)
+        return RetryLater(_DELAY_UNTIL_DISCARD_S, cause=DISCARDED)
 
     async def _grant_attempts_if_needed(self, delivery: Delivery) -> None:
         """Give a delivery more attempts at its last one, because a task may allow more tries than the subscription."""
