@@ -12,7 +12,6 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.retry import retry
 from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, SubscriptionClosed
 from receiver.core.explanations import explain_error
-from receiver.core.setup.node import UNAVAILABLE_STATUSES as UNAVAILABLE_STATUSES  # noqa: PLC0414 - exported
 from receiver.core.setup.node import is_outage
 from receiver.core.setup.subscribe import with_subscription
 

@@ -8,7 +8,7 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, CommitUnconfirmed, NotCommitted, StatementFailed
+from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.mysql.statement import Parameter, Statement, with_names
 from orbit.runtime.retry import retry
 
@@ -56,9 +56,6 @@ class RowReader:
         read = partial(self.lane.read, lambda tx: tx.fetch(statement, values), budget_s=self.budget_s)
         return await retry_transient(read, self.tries)
 
-    async def fetch_if_migrated(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
-        return await if_migrated(self.fetch(statement, **parameters)) or []
-
     async def now(self) -> datetime:
         now_utc: datetime = (await self.fetch(NOW))[0][0]
         return now_utc
@@ -105,13 +102,3 @@ async def retry_transient(
         return pause_s if can_repeat and tries_so_far < tries else None
 
     return await retry(call, delay_after)
-
-
-async def if_migrated(reading: Awaitable[T], *, or_denied: bool = True) -> T | None:
-    """Return None if the table is missing, as it is before `receiver migrate`."""
-    try:
-        return await reading
-    except (NotCommitted, StatementFailed) as error:
-        if error.errno == NO_SUCH_TABLE or (or_denied and error.errno == TABLE_DENIED):
-            return None
-        raise

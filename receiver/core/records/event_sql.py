@@ -78,20 +78,14 @@ INDEXES: Final = sql(
     "SELECT INDEX_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY SEQ_IN_INDEX) FROM information_schema.STATISTICS"
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox' AND IS_VISIBLE = 'YES' GROUP BY INDEX_NAME"
 )
-CREATE_TIME_INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
-CREATE_TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
-_SELECT_WITH_TIMEOUT: Final = "SELECT /*+ MAX_EXECUTION_TIME(2000) */"
-"""Without the index by_time, the queries with this prefix scan the inbox. So MySQL stops them after two seconds."""
-TIME_RANGE: Final = sql(f"{_SELECT_WITH_TIMEOUT} MIN(accepted_at), MAX(accepted_at) FROM receiver_inbox WHERE $scope")
-NEWEST: Final = sql(
-    f"{_SELECT_WITH_TIMEOUT} event_id FROM receiver_inbox WHERE $scope ORDER BY accepted_at DESC LIMIT $count"
-)
+TIME_RANGE: Final = sql("SELECT MIN(accepted_at), MAX(accepted_at) FROM receiver_inbox WHERE $scope")
+NEWEST: Final = sql("SELECT event_id FROM receiver_inbox WHERE $scope ORDER BY accepted_at DESC LIMIT $count")
 OLDER: Final = sql(
-    f"{_SELECT_WITH_TIMEOUT} event_id FROM receiver_inbox WHERE $scope AND accepted_at <= $at"
+    "SELECT event_id FROM receiver_inbox WHERE $scope AND accepted_at <= $at"
     " AND (accepted_at < $at OR event_id < $event_id) ORDER BY accepted_at DESC, event_id DESC LIMIT $count"
 )
 COUNT_IN_PERIOD: Final = sql(
-    f"{_SELECT_WITH_TIMEOUT} COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
+    "SELECT COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
     " WHERE $scope AND accepted_at >= $begin AND accepted_at < $end LIMIT $most) AS found"
 )
 _SINCE: Final = (

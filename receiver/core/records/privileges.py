@@ -18,10 +18,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 
-def select_nothing(table: str) -> Statement:
-    return Statement(f"SELECT 1 FROM {table} LIMIT 0")
-
-
 def select_any(table: str) -> Statement:
     return Statement(f"SELECT 1 FROM {table} LIMIT 1")
 
@@ -33,15 +29,6 @@ def insert_nothing(table: Table) -> Statement:
 
 def delete_nothing(table: str) -> Statement:
     return Statement(f"DELETE FROM {table} WHERE FALSE")
-
-
-async def write_nothing(table: Table, transaction: Transaction) -> None:
-    """Raise StatementFailed without the table, or without SELECT, INSERT and UPDATE on all of its columns."""
-    unchanged = ", ".join(f"`{column.name}` = `{column.name}`" for column in table.c)
-    await transaction.together(
-        (insert_nothing(table), {}),
-        (Statement(f"UPDATE {table.name} SET {unchanged} WHERE FALSE"), {}),
-    )
 
 
 async def breaking_differences(transaction: Transaction, table: Table) -> str | None:

@@ -1,12 +1,7 @@
-"""Read-only queries for the commands and the dashboard: single events, the newest events, and table sizes.
-
-Tables that older releases have created have no index by time. There, the newest and oldest events can only be found by
-a full scan. The web page repeats its queries, so it only runs them if `TableStats.searchable` is true.
-"""
+"""Read-only queries for the commands and the dashboard: single events, the newest events, and table sizes."""
 
 from __future__ import annotations
 
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
@@ -17,7 +12,7 @@ from receiver.core.records import event_sql, view_sql
 from receiver.core.records.access import NOW, RowReader
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
     from datetime import datetime
 
     from orbit.mysql.lane import Lane
@@ -28,8 +23,6 @@ CALL_TIMEOUT_S: Final = 5.0
 MAX_UNINDEXED_ROWS: Final = 10_000
 MAX_COUNTED: Final = 1_000_000
 
-_TIME_INDEX_COLUMNS: Final = "consumer_name,queue_id,accepted_at,"
-"""The last comma makes a prefix test match whole names only."""
 # MySQL caches the sizes of tables, so without this, they can be a day old.
 _USE_FRESH_STATISTICS: Final = Statement("SET SESSION information_schema_stats_expiry = 0")
 _SELECT_SIZES: Final = (
@@ -52,7 +45,7 @@ _ALL_SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES + _TASK_TABLES + 
 
 class TooLarge(Exception):
     def __str__(self) -> str:
-        return f"the inbox is too large to search it by time; create an index: {event_sql.CREATE_TIME_INDEX}"
+        return f"the inbox is too large to search it by key; create an index: {event_sql.CREATE_KEY_INDEX}"
 
 
 class StoredEvent(NamedTuple):
@@ -81,15 +74,10 @@ class Size(NamedTuple):
 
 
 class TableStats(NamedTuple):
-    """`now` is the database's time, and `indexed` says whether the inbox has an index by time."""
+    """`now` is the database's time."""
 
     now: datetime
     sizes: dict[str, Size]
-    indexed: bool
-
-    @property
-    def searchable(self) -> bool:
-        return self.indexed or self.sizes["receiver_inbox"].rows <= MAX_UNINDEXED_ROWS
 
 
 class Queries:
@@ -122,31 +110,35 @@ class Queries:
         indexed = "by_key" in dict(await self._rows.fetch(event_sql.INDEXES))
         if not indexed and (await self.tables()).sizes["receiver_inbox"].rows > MAX_UNINDEXED_ROWS:
             raise TooLarge
-        rows = await self._search(event_sql.IDS_BY_KEY, member=f'"key":{msgspec.json.encode(key).decode()},"')
+        try:
+            rows = await self._rows.fetch(event_sql.IDS_BY_KEY, member=f'"key":{msgspec.json.encode(key).decode()},"')
+        except DatabaseError as error:
+            if error.errno == TOOK_TOO_LONG:
+                raise TooLarge from None
+            raise
         return await self.events([event_id for (event_id,) in rows])
 
     async def newest_ids(self, count: int) -> list[str]:
-        """Return the ids of the events that were stored last, newest first. Raises TooLarge."""
-        return [event_id for (event_id,) in await self._search(event_sql.NEWEST, count=count)]
+        """Return the ids of the events that were stored last, newest first."""
+        return [event_id for (event_id,) in await self._rows.fetch(event_sql.NEWEST, count=count)]
 
     async def events_before(self, at: datetime, event_id: str, count: int) -> list[StoredEvent]:
-        """Return the `count` events before the position (`at`, `event_id`), newest first. Raises TooLarge."""
-        rows = await self._search(event_sql.OLDER, at=at, event_id=event_id, count=count)
+        """Return the `count` events before the position (`at`, `event_id`), newest first."""
+        rows = await self._rows.fetch(event_sql.OLDER, at=at, event_id=event_id, count=count)
         return (await self.events([event_id for (event_id,) in rows]))[::-1]
 
     async def count_stored(self, periods: Sequence[tuple[datetime, datetime]], most: int = MAX_COUNTED) -> list[int]:
-        """Count the events that were stored in each period, up to `most`. Raises TooLarge."""
+        """Count the events that were stored in each period, up to `most`."""
         queries: list[BoundStatement] = [
             (event_sql.COUNT_IN_PERIOD, {**self._rows.scope, "begin": begin, "end": end, "most": most})
             for begin, end in periods
         ]
-        with _raising_too_large():
-            answers = await self._rows.lane.read(lambda tx: tx.together(*queries), budget_s=self._rows.budget_s)
+        answers = await self._rows.lane.read(lambda tx: tx.together(*queries), budget_s=self._rows.budget_s)
         return [int(answer.rows[0][0]) for answer in answers]
 
     async def time_range(self) -> tuple[datetime | None, datetime | None]:
-        """Return when the oldest and the newest event were stored; None without events. Raises TooLarge."""
-        ((oldest, newest),) = await self._search(event_sql.TIME_RANGE)
+        """Return when the oldest and the newest event were stored; None without events."""
+        ((oldest, newest),) = await self._rows.fetch(event_sql.TIME_RANGE)
         return oldest, newest
 
     async def tables(self) -> TableStats:
@@ -154,24 +146,9 @@ class Queries:
             await tx.execute(_USE_FRESH_STATISTICS)
             ((now,),) = await tx.fetch(NOW)
             sizes = {name: Size(count, int(size_bytes)) for name, count, size_bytes in await tx.fetch(_ALL_SIZES)}
-            indexes = [f"{columns}," for _, columns in await tx.fetch(event_sql.INDEXES) if columns]
-            return TableStats(now, sizes, any(columns.startswith(_TIME_INDEX_COLUMNS) for columns in indexes))
+            return TableStats(now, sizes)
 
         return await self._rows.lane.read(work, budget_s=self._rows.budget_s)
-
-    async def _search(self, statement: Statement, **parameters: Any) -> list[tuple[Any, ...]]:
-        with _raising_too_large():
-            return await self._rows.fetch(statement, **parameters)
-
-
-@contextmanager
-def _raising_too_large() -> Iterator[None]:
-    try:
-        yield
-    except DatabaseError as error:
-        if error.errno == TOOK_TOO_LONG:
-            raise TooLarge from None
-        raise
 
 
 def _parse_event(row: tuple[Any, ...]) -> StoredEvent:

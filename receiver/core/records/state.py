@@ -25,8 +25,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.json.values import format_time, parse_time
 from receiver.core.records.access import RowReader, sql
 from receiver.core.records.locks import turn_row
-from receiver.core.records.privileges import breaking_differences
-from receiver.core.records.schema import receiver_state
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -178,17 +176,3 @@ async def is_readable(transaction: Transaction) -> bool:
     """Whether the table is there for this account. The start has checked that, but a restore can take it away."""
     row = await transaction.fetch_one(_PRIVILEGES)
     return row is not None and "SELECT" in row[0].upper().split(",")
-
-
-async def why_unusable(lane: Lane | LanePool) -> str | None:
-    """Return why this account cannot read and write the table, or None. Raises NotCommitted. Safe to cancel."""
-    return await lane.read(find_obstacle, budget_s=CALL_TIMEOUT_S)
-
-
-async def find_obstacle(transaction: Transaction) -> str | None:
-    row = await transaction.fetch_one(_PRIVILEGES)
-    if row is None:
-        return "the table receiver_state is missing, or the account has no privilege on it"
-    if missing := {"SELECT", "INSERT", "UPDATE"} - set(row[0].upper().split(",")):
-        return f"the account lacks {', '.join(sorted(missing))} on receiver_state"
-    return await breaking_differences(transaction, receiver_state)

@@ -92,14 +92,13 @@ async def record_events(
     event_ids: Sequence[str],
     state: DeliveryState,
     *,
-    cause: str | None = None,
     after_discard: bool = False,
 ) -> dict[str, str]:
     """Give these events' deliveries a state. Return the deliveries' ids by event."""
     delivery_ids: dict[str, str] = {}
     for start in range(0, len(event_ids), READ_MAX):
         recorded = await client.record_events(
-            subscription_id, event_ids[start : start + READ_MAX], state, cause=cause, after_discard=after_discard
+            subscription_id, event_ids[start : start + READ_MAX], state, after_discard=after_discard
         )
         delivery_ids |= recorded.delivery_ids
     return delivery_ids

@@ -245,20 +245,6 @@ async def _commit_when_unlocked(lane: Lane, work: Callable[[Transaction], Awaita
             _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=reason)
 
 
-async def none_if_unsupported(call: Awaitable[T]) -> T | None:
-    """Return Orbit's answer, or None if the node is too old to have the route (HTTP 404 or 405).
-
-    If the call is about a subscription, the caller must also read that subscription. Subscriptions are never deleted,
-    so a 404 can then only mean that the route is missing.
-    """
-    try:
-        return await call
-    except HTTPError as error:
-        if error.status not in {404, 405}:
-            raise
-        return None
-
-
 def _require_match(bound: Binding | None, database: DatabaseIdentity, settings: ConsumeSettings) -> None:
     if database.embedded and not settings.embedded:
         raise BindingRefused(

@@ -7,14 +7,14 @@ from typing import Final
 from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
 from orbit.sdk.version import check_version
 
-UNAVAILABLE_STATUSES: Final = frozenset({502, 503, 504})
+_UNAVAILABLE_STATUSES: Final = frozenset({502, 503, 504})
 """With these statuses, Orbit or a proxy in front of it says that Orbit is not available now."""
 
 
 def is_outage(error: Exception) -> bool:
     """Whether nobody has answered, or the answer is that Orbit is not available."""
     if isinstance(error, HTTPError | InvalidResponse):
-        return error.status in UNAVAILABLE_STATUSES
+        return error.status in _UNAVAILABLE_STATUSES
     return isinstance(error, TransportError)
 
 

@@ -18,7 +18,6 @@ from orbit.mysql.connection.session import COLLATION
 from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
-from receiver.core.records.privileges import breaking_differences
 from receiver.core.records.schema import SHAPES, receiver_fence, receiver_quarantine, receiver_state, shapes_of
 from receiver.core.records.state import CALL_TIMEOUT_S
 
@@ -137,8 +136,3 @@ async def check_database(transaction: Transaction, to_create: str = "") -> tuple
     """
     settings = await check_settings(transaction, Requirements())
     return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES), to_create)
-
-
-async def check_quarantine(transaction: Transaction) -> str | None:
-    """Return why refused events cannot be kept, or None. A receiver works without this table."""
-    return await breaking_differences(transaction, receiver_quarantine)

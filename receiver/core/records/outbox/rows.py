@@ -164,9 +164,6 @@ class Outbox:
         self._budget_s = budget_s
         self._rows = RowReader(lane, {}, budget_s)
 
-    async def is_readable(self) -> bool:
-        return await self._rows.fetch(BY_KEYS, keys=[""]) is not None
-
     async def now(self) -> datetime:
         return await self._rows.now()
 
