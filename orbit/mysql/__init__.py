@@ -15,5 +15,5 @@ sampling/                          reading the session settings of the applicati
 checks/                            the server's settings and the tables' structure, checked before use
 
 The receiver and Orbit commit only through `lane`, except in Orbit's migrations. Of this project, the
-package imports only `orbit.network`, `orbit.files` and `orbit.backoff`.
+package imports only `orbit.network`, `orbit.files`, `orbit.backoff` and `orbit.error_numbers`.
 """

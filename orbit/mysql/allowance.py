@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Never, Protocol, TypeVar
 
 from orbit.backoff import backoff
+from orbit.error_numbers import TOO_MANY_CONNECTIONS, TOO_MANY_USER_CONNECTIONS, USER_LIMIT_REACHED
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ KEPT: Final = 2
 SPARE_S: Final = 2.0
 """The others are closed when they have been unused for so long."""
 
-_TOO_MANY: Final = frozenset({1040, 1203, 1226})
+_TOO_MANY: Final = frozenset({TOO_MANY_CONNECTIONS, TOO_MANY_USER_CONNECTIONS, USER_LIMIT_REACHED})
 """The server, or the account, has no connection left."""
 _FIRST_PAUSE_S: Final = 0.02
 _LONGEST_PAUSE_S: Final = 0.25

@@ -24,6 +24,16 @@ from enum import Enum, StrEnum
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
+from orbit.error_numbers import (
+    CLIENT_PACKET_TOO_LARGE,
+    COLUMN_DENIED,
+    DATABASE_DENIED,
+    DUPLICATE_KEY,
+    PACKET_TOO_LARGE,
+    PRIVILEGE_DENIED,
+    TABLE_DENIED,
+    TOOK_TOO_LONG,
+)
 from orbit.mysql.explanations import explanation
 
 if TYPE_CHECKING:
@@ -202,25 +212,16 @@ TABLE: Final[Mapping[Stage, Mapping[int, Kind]]] = MappingProxyType(
 )
 """The table of known error numbers. `classify` has the rules for all others."""
 
-TABLE_EXISTS: Final = 1050
-DUPLICATE_KEY: Final = 1062
-TABLE_DENIED: Final = 1142
-COLUMN_DENIED: Final = 1143
-NO_SUCH_TABLE: Final = 1146
-LOCK_WAIT_TIMEOUT: Final = 1205
-DEADLOCK: Final = 1213
-TOOK_TOO_LONG: Final = 3024
 
 _CLIENT_ERRORS: Final = range(2000, 3000)
 """The client itself uses these for connection errors."""
-_CLIENT_PACKET_TOO_LARGE: Final = 2020
 
 BUDGET_SPENT: Final = "the budget was spent"
 
 # The server closes the connection after these errors, although they are not connection errors.
-_CLOSES_CONNECTION: Final = frozenset({1153})
+_CLOSES_CONNECTION: Final = frozenset({PACKET_TOO_LARGE})
 
-DENIED: Final = frozenset({1044, TABLE_DENIED, COLUMN_DENIED, 1227})
+DENIED: Final = frozenset({DATABASE_DENIED, TABLE_DENIED, COLUMN_DENIED, PRIVILEGE_DENIED})
 """A privilege is missing. A session keeps the privileges on its database that it had at its start. So after a GRANT,
 only a new connection works. Source: MySQL manual, "When Privilege Changes Take Effect"."""
 
@@ -264,7 +265,7 @@ def means_outage(errno: int | None) -> bool:
 
     A conflict with another transaction is no outage, and neither is an unknown number, which a trigger can raise.
     """
-    if errno == _CLIENT_PACKET_TOO_LARGE or errno in _OWN_LIMITS or errno in _OCEANBASE:
+    if errno == CLIENT_PACKET_TOO_LARGE or errno in _OWN_LIMITS or errno in _OCEANBASE:
         return False
     if errno is None or errno in _CLIENT_ERRORS:
         return True

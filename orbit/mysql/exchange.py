@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from orbit.error_numbers import DUPLICATE_KEY
 from orbit.mysql.connection.driver import Connection, Result, errno_of
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import DatabaseError, DuplicateKey, Kind, Stage, StatementFailed, classify, keeps_connection
@@ -115,7 +116,7 @@ class Exchange:
         errno = errno_of(error)
         if not keeps_connection(errno, oceanbase=self.is_oceanbase):
             self.connection.drop()
-        if report_duplicate and errno == 1062:
+        if report_duplicate and errno == DUPLICATE_KEY:
             return self.doom(DuplicateKey())
         reason = "no answer in time" if isinstance(error, TimeoutError) else _unnumbered(error, errno)
         failure = self.doom(StatementFailed(errno, classify(Stage.WORKING, errno, oceanbase=self.is_oceanbase), reason))

@@ -6,10 +6,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
+from orbit.error_numbers import NO_SUCH_TABLE
 from orbit.mysql.connection.application import READ_SERVER, Application, Server, choose_session
 from orbit.mysql.connection.driver import Connection, Result
 from orbit.mysql.connection.session import row_lock_timeout
-from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError, Kind, Stage, StatementFailed
+from orbit.mysql.errors import DatabaseError, Kind, Stage, StatementFailed
 from orbit.mysql.exchange import JOINED_BYTES, Exchange
 from orbit.mysql.literals import Unsendable
 from orbit.mysql.statement import Parameter, Source, Statement, statement_of

@@ -12,7 +12,8 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted, log_fields
+from orbit.error_numbers import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED
+from orbit.mysql.errors import NotCommitted, log_fields
 from orbit.runtime.batched_calls import BatchedCalls
 from orbit.runtime.logs import get_logger
 from receiver.core.records.access import RowReader

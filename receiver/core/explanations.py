@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError
+from orbit.error_numbers import NO_SUCH_TABLE
+from orbit.mysql.errors import DatabaseError
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime import advice
 from orbit.sdk import HTTPError, InvalidResponse, SessionRefused, SubscriptionClosed, TransportError

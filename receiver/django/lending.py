@@ -27,7 +27,7 @@ from django.db import DatabaseError, connections
 from django.db.transaction import Atomic, TransactionManagementError
 from django.db.utils import load_backend
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called

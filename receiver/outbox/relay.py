@@ -22,7 +22,8 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, CommitUnconfirmed, NotCommitted
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.http.batch import SUBMIT_MAX
 from orbit.runtime.logs import get_logger

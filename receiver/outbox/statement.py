@@ -20,6 +20,7 @@ from sqlalchemy import Engine, TextClause, event
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
+from orbit.error_numbers import NO_SUCH_SAVEPOINT
 from orbit.runtime.logs import get_logger
 from orbit.sdk import InvalidRequest
 from receiver.core.handler.current import BEFORE_SUBMIT_CHECKS, CURRENT_CALL
@@ -49,7 +50,6 @@ NOT_EXECUTED_MESSAGE: Final = (
     " receiver.django.outbox.submit"
 )
 
-_NO_SUCH_SAVEPOINT: Final = 1305
 _NEWEST_GUARD: Final[ContextVar[Callable[[], _ExecutionGuard | None]]] = ContextVar("newest task", default=lambda: None)
 """A strong reference would keep the guard alive, and so delay its warning."""
 
@@ -175,7 +175,7 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
             cursor.execute("SAVEPOINT receiver_outbox")
             cursor.execute("RELEASE SAVEPOINT receiver_outbox")
         except context.dialect.loaded_dbapi.Error as error:
-            if error.args[:1] != (_NO_SUCH_SAVEPOINT,):
+            if error.args[:1] != (NO_SUCH_SAVEPOINT,):
                 raise
             raise InvalidRequest(
                 "outbox.task needs a transaction, but this connection has autocommit: turn that off, or execute BEGIN"

@@ -13,11 +13,12 @@ from typing import Any, Final
 
 from django.db import Error, connections, transaction
 
+from orbit.error_numbers import NO_SUCH_TABLE, TABLE_DENIED
 from receiver import features
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.django.routing import warn_of_routed_writes
 from receiver.outbox import outages
-from receiver.receipts.statements import NO_SUCH_TABLE, TABLE_DENIED, add_django_advice, error_number, in_database
+from receiver.receipts.statements import add_django_advice, error_number, in_database
 
 _ADVICE: Final = {
     TABLE_DENIED: "once needs SELECT, INSERT and UPDATE on receiver_receipts",

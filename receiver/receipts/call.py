@@ -21,6 +21,7 @@ from functools import lru_cache, partial
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.error_numbers import CONNECTION_LOST, DEADLOCK, DUPLICATE_KEY, LOCK_WAIT_TIMEOUT
 from orbit.sdk.runner.current import CancelledOnRequest, Interruption, Stopped, reraising_interruption
 from orbit.sdk.runner.transactions import AttemptEnded
 from orbit.sdk.usercode.functions import called, close, is_awaitable
@@ -34,7 +35,6 @@ from receiver.receipts.notes import NO_NOTE, SEPARATE_KEY_PREFIX, Note, describe
 from receiver.receipts.records import receipts
 from receiver.receipts.runs import AFTER_END_MESSAGE, Run, logged_error
 from receiver.receipts.stale_sessions import kill_stale_session
-from receiver.receipts.statements import DEADLOCK, DUPLICATE_KEY, LOCK_WAIT_TIMEOUT
 
 if TYPE_CHECKING:
     from receiver.receipts.transaction import Transaction
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 MAX_CALLS: Final = 5
 _MAX_PAUSE_S: Final = 0.1
 
-_NO_ANSWER: Final = 2013
+_NO_ANSWER: Final = CONNECTION_LOST
 """The driver's error if the application's `read_timeout` ends a wait for a lock before MySQL's own limit does."""
 
 CURRENT_TRANSACTION: Final[ContextVar[Transaction | None]] = ContextVar("receiver_inside_once", default=None)

@@ -19,18 +19,18 @@ from typing import TYPE_CHECKING, Any, Final
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import DBAPIError
 
+from orbit.error_numbers import DEADLOCK, NO_SUCH_SAVEPOINT
 from receiver.receipts.commits import warn_about_commit
 from receiver.receipts.pending_work import WRITING_TRANSACTIONS
 from receiver.receipts.records.receipts import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from receiver.receipts.runs import logged_error
-from receiver.receipts.statements import DEADLOCK, error_number
+from receiver.receipts.statements import error_number
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
 ADVICE_IF_BROKEN: Final = "it must not catch a deadlock or a lost connection, after which once calls it again by itself"
 
-_NO_SUCH_SAVEPOINT: Final = 1305
 _REPLACEMENTS: Final = dict.fromkeys(("BEGIN", "START TRANSACTION", "COMMIT"), SAVEPOINT) | {
     "ROLLBACK": ROLLBACK_TO_SAVEPOINT
 }
@@ -85,7 +85,7 @@ class CommitGuard:
             vars(connection).update(methods)
             yield
         except DBAPIError as error:
-            if self.fatal_error is not None and errno_of(error) == _NO_SUCH_SAVEPOINT:
+            if self.fatal_error is not None and errno_of(error) == NO_SUCH_SAVEPOINT:
                 # A deadlock has removed all savepoints, so the end of a `begin_nested()` block has failed too. Raise
                 # the deadlock instead, because `once` calls the function again after that.
                 raise self.fatal_error from None
@@ -120,7 +120,7 @@ class CommitGuard:
         try:
             self.connection.exec_driver_sql(ROLLBACK_TO_SAVEPOINT)
         except DBAPIError as error:
-            if errno_of(error) != _NO_SUCH_SAVEPOINT:
+            if errno_of(error) != NO_SUCH_SAVEPOINT:
                 raise
             # A statement such as CREATE TABLE has committed implicitly, which removes the savepoint. A real ROLLBACK
             # then undoes only what was written since. If the savepoint is gone for another reason, this ROLLBACK also

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.mysql.errors import TABLE_DENIED, DatabaseError
+from orbit.error_numbers import TABLE_DENIED, TOOK_TOO_LONG
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from receiver.core.records.access import RowReader
 from receiver.core.settings import SETTINGS_ERRORS
@@ -20,10 +21,9 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
 
 _QUERY_TIMEOUT_S: Final = 3.0
-_EXECUTION_TIME_EXCEEDED: Final = 3024
 _REASONS: Final[dict[int | None, str]] = {
     TABLE_DENIED: "its account lacks SELECT on receiver_messages",
-    _EXECUTION_TIME_EXCEEDED: "searching all sources took too long; name the source",
+    TOOK_TOO_LONG: "searching all sources took too long; name the source",
 }
 
 

@@ -21,6 +21,7 @@ from sqlalchemy import Connection, CursorResult, Engine, TextClause, text
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 from sqlalchemy.util import await_only
 
+from orbit.error_numbers import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.sdk.runner.current import reraising_interruption
 from receiver.core.handler.binding import SessionBinding, active_binding
 from receiver.core.handler.binds import AmbiguousBind, bind_of
@@ -31,7 +32,7 @@ from receiver.outbox.tenants import qualify_tables
 from receiver.receipts import deferred_tasks, guarded, pending_work
 from receiver.receipts.binding import Binding
 from receiver.receipts.runs import current_run, logged_error
-from receiver.receipts.statements import NO_SUCH_TABLE, TABLE_DENIED, error_number
+from receiver.receipts.statements import error_number
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session

@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.error_numbers import NO_SUCH_SESSION
 from receiver.receipts.records import receipts
 
 if TYPE_CHECKING:
     from receiver.receipts.transaction import Transaction
 
-_NO_SUCH_SESSION: Final = 1094
 
 _standard_log: Final = getLogger("receiver.once")
 
@@ -48,7 +48,7 @@ def kill_stale_session(transaction: Transaction, row: Mapping[str, Any], functio
     except Exception as error:
         if (errno := transaction.errno_of(error)) is None:
             raise
-        if errno != _NO_SUCH_SESSION:
+        if errno != NO_SUCH_SESSION:
             _standard_log.warning("once: cannot end a session that may hold a receipt (MySQL error %s)", errno)
 
 

@@ -6,18 +6,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 from receiver.outbox.tenants import qualify_tables
 
 Fetch: TypeAlias = Callable[[str, Mapping[str, Any]], list[Any]]
 """Returns the rows of a query with its values."""
-
-DUPLICATE_KEY: Final = 1062
-TABLE_DENIED: Final = 1142
-NO_SUCH_TABLE: Final = 1146
-LOCK_WAIT_TIMEOUT: Final = 1205
-DEADLOCK: Final = 1213
 
 
 def error_number(error: BaseException | None) -> int:

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
 from orbit.mysql.dsn import DSN
-from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, NotCommitted
+from orbit.mysql.errors import BUDGET_SPENT, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
+from orbit.error_numbers import ACCESS_DENIED, DATABASE_DENIED, NO_SUCH_DATABASE
 from orbit.files import UnusableFile
 from orbit.mysql.connection.driver import Connection, LoginRefused, errno_of
 from orbit.mysql.connection.primary import primary_behind
@@ -137,9 +138,9 @@ class Dialer:
             raise error
         if is_socket(host) and isinstance(error.__cause__, OSError):
             raise NotCommitted(errno_of(error), Kind.RECONNECT, Stage.OPENING, no_socket(host, error.__cause__))
-        if errno_of(error) == _ACCESS_DENIED and dsn.login_problem:
-            reason = f"{dsn.login_problem}; the server refuses the earlier password (error {_ACCESS_DENIED})"
-            raise NotCommitted(_ACCESS_DENIED, Kind.CONFIGURATION, Stage.OPENING, reason)
+        if errno_of(error) == ACCESS_DENIED and dsn.login_problem:
+            reason = f"{dsn.login_problem}; the server refuses the earlier password (error {ACCESS_DENIED})"
+            raise NotCommitted(ACCESS_DENIED, Kind.CONFIGURATION, Stage.OPENING, reason)
         raise explain(error, host if is_socket(host) else f"{host}:{port}")
 
     async def _settle(self, connection: Connection) -> None:
@@ -178,12 +179,11 @@ ADVICE: Final = MappingProxyType(
 """What to do if there is no connection to MySQL."""
 
 
-_ACCESS_DENIED: Final = 1045
 _LOGIN: Final[Mapping[int | None, str]] = MappingProxyType(
     {
-        1044: "there is no such database, or the account has no access to it",
-        _ACCESS_DENIED: "wrong user name or password, or the account requires ssl_cert",
-        1049: "there is no such database",
+        DATABASE_DENIED: "there is no such database, or the account has no access to it",
+        ACCESS_DENIED: "wrong user name or password, or the account requires ssl_cert",
+        NO_SUCH_DATABASE: "there is no such database",
     }
 )
 

@@ -91,10 +91,6 @@ class RetryLater(Exception):
         self.discarded = discarded
 
 
-class NeverAtOnce(RetryLater):
-    """For a delivery that would be refused again without end. If the node knows no delays, it uses an attempt."""
-
-
 Handler: TypeAlias = Callable[[Delivery], Awaitable[None]]
 
 End: TypeAlias = Callable[[Iterable[Delivery], BaseException | None], None]

@@ -13,10 +13,11 @@ from sqlalchemy import inspect
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.schema import CreateColumn
 
+from orbit.error_numbers import TABLE_DENIED
 from orbit.server.records import fence
 from orbit.server.records.baseline import check_name
 from orbit.server.records.layout import EMBEDDED, PREFIX, VARIABLE, VERSION_TABLE
-from orbit.server.records.migrate import TABLE_ACCESS_DENIED, MigrationError, change_schema, head_revision
+from orbit.server.records.migrate import MigrationError, change_schema, head_revision
 from orbit.server.records.tables import credentials, metadata
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ def _rename(connection: Connection) -> None:
     try:
         connection.exec_driver_sql(f"RENAME TABLE {renames}")
     except DBAPIError as error:
-        if error.orig is None or error.orig.args[0] != TABLE_ACCESS_DENIED:
+        if error.orig is None or error.orig.args[0] != TABLE_DENIED:
             raise
         raise MigrationError(
             "to rename the tables, the account also needs DROP on this database; GRANT it, and run this again"

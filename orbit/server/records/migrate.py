@@ -26,6 +26,7 @@ import pymysql
 from sqlalchemy import NullPool, create_engine, inspect, text
 from sqlalchemy.exc import DBAPIError
 
+from orbit.error_numbers import DEADLOCK, LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE
 from orbit.mysql.connection.blocking import CannotConnect, connect
 from orbit.mysql.connection.session import READ_VERSION, is_oceanbase
 from orbit.mysql.dsn import DSN
@@ -55,10 +56,8 @@ LOCK_PAUSE_S: Final = 2.0
 LOCK_TRIES: Final = 20
 READ_BUDGET_S: Final = 5.0
 
-TABLE_ACCESS_DENIED: Final = 1142
-NO_SUCH_TABLE: Final = 1146
 
-_LOCK_ERRORS: Final = frozenset({1205, 1213})
+_LOCK_ERRORS: Final = frozenset({LOCK_WAIT_TIMEOUT, DEADLOCK})
 """A wait has timed out, or would never have ended."""
 _MIGRATE: Final = "`manage.py migrate` or `receiver migrate`" if EMBEDDED else "orbit-admin migrate"
 _DECLARATION: Final = re.compile(r"Orbit, compatible with ([0-9]{4})")

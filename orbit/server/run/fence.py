@@ -12,7 +12,8 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError, NotCommitted, Stage, log_fields
+from orbit.error_numbers import NO_SUCH_TABLE
+from orbit.mysql.errors import DatabaseError, NotCommitted, Stage, log_fields
 from orbit.mysql.transaction import Precondition
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger

@@ -12,7 +12,7 @@ import os
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
+from orbit.error_numbers import DEADLOCK, LOCK_WAIT_TIMEOUT
 from receiver.core.config.logins import load_dsn
 from receiver.outbox.dsn_connections import single_connection
 from receiver.outbox.outages import is_outage

@@ -17,8 +17,8 @@ import pymysql
 from kombu.exceptions import OperationalError
 from kombu.utils import json
 
+from orbit.error_numbers import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.mysql.connection.primary import is_on_primary
-from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
 from receiver.celery.control.replies import serialize_message

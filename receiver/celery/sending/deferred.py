@@ -30,6 +30,7 @@ from sqlalchemy.exc import PendingRollbackError, SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
+from orbit.error_numbers import DEADLOCK
 from receiver.celery.sending import blocks, sessions, uncommitted
 from receiver.core.handler.current import CURRENT_CALL
 
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
 
     from receiver.outbox.records.inserts import CompanionWrite
 
-_ER_LOCK_DEADLOCK: Final = 1213
 
 _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
 
@@ -276,7 +276,7 @@ def _on_error(context: ExceptionContext) -> None:
 
     MySQL has then rolled back the application's rows, but SQLAlchemy lets the application go on and commit.
     """
-    if context.connection is None or context.original_exception.args[:1] != (_ER_LOCK_DEADLOCK,):
+    if context.connection is None or context.original_exception.args[:1] != (DEADLOCK,):
         return
     reference = _BY_CONNECTION.get(context.connection)
     state = reference() if reference else None

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
-from orbit.mysql.errors import COLUMN_DENIED, TABLE_DENIED, DatabaseError, Kind
+from orbit.error_numbers import CANNOT_CONNECT_TO_HOST, CANNOT_CONNECT_TO_SOCKET, COLUMN_DENIED, TABLE_DENIED
+from orbit.mysql.errors import DatabaseError, Kind
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
@@ -48,8 +49,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.core.settings import ConsumeSettings
 
-_CANNOT_CONNECT: Final = frozenset({2002, 2003})
-"""MySQL's error numbers for a server that cannot be reached, over a socket file and over TCP."""
+_CANNOT_CONNECT: Final = frozenset({CANNOT_CONNECT_TO_SOCKET, CANNOT_CONNECT_TO_HOST})
 _SELECT_DATABASE_AND_ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
 INBOX_ONLY: Final = Check(CheckState.WARNING, "server and tables", INBOX_ONLY_EFFECT, INBOX_ONLY_ADVICE)
 _COMMIT_UNTESTED_WITHOUT_EVENT: Final = Check(

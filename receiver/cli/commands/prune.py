@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING
 import click
 from msgspec import UNSET
 
-from orbit.mysql.errors import TABLE_DENIED, NotCommitted
+from orbit.error_numbers import TABLE_DENIED
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.protocol.http.removal import describe_holder
 from orbit.protocol.json.values import format_time

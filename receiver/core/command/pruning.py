@@ -7,8 +7,9 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
 
+from orbit.error_numbers import TABLE_DENIED
 from orbit.mysql.dsn import DSN
-from orbit.mysql.errors import TABLE_DENIED, NotCommitted
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from receiver.core.command.run import print_stderr

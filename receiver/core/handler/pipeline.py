@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from itertools import chain, islice, takewhile
 from typing import TYPE_CHECKING, AnyStr, Final
 
+from orbit.error_numbers import AUTO_INCREMENT_CONFLICT, SYNTAX_ERROR
 from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import Kind, StatementFailed
 from orbit.mysql.transaction import JOINED_BYTES, SEPARATOR
@@ -45,8 +46,6 @@ MAX_QUEUED_BYTES: Final = 64 * 1024 * 1024
 
 _BYTES_BESIDE_TEXT: Final = 128
 """The memory of an `Outgoing`, of its string's header and of its place in the queue."""
-_SYNTAX_ERROR: Final = 1064
-_AUTO_INCREMENT_CONFLICT: Final = 1869
 
 _pipelines: Final[dict[Transaction, Pipeline]] = {}
 
@@ -255,11 +254,11 @@ class Pipeline:
     def _prepare_retry(self, waiting: deque[Outgoing], error: Exception, *, was_joined: bool) -> bool:
         """Give the first statement another form if our batching may have caused its error. MySQL has undone it."""
         failed, errno = waiting[0], errno_of(error)
-        if errno == _SYNTAX_ERROR and was_joined:
+        if errno == SYNTAX_ERROR and was_joined:
             # The message quotes the rest of the text, which can have the values of other results.
             failed.must_go_alone = True
             return True
-        if errno == _AUTO_INCREMENT_CONFLICT and failed.insert is not None and len(failed.insert.rows) > 1:
+        if errno == AUTO_INCREMENT_CONFLICT and failed.insert is not None and len(failed.insert.rows) > 1:
             # An upsert cannot assign an id which it has generated itself, as `id = LAST_INSERT_ID(id)` does if a new
             # key comes twice. Only the server knows which keys are equal.
             waiting.popleft()

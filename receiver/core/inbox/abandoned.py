@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit.error_numbers import KILL_DENIED, NO_SUCH_SESSION
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import NotCommitted
@@ -29,7 +30,7 @@ IDLE_SESSION_S: Final = 2
 _UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
 _SESSIONS: Final = Statement("SHOW PROCESSLIST")
 _KILL: Final = Statement("KILL %s", ("id",))
-_NOT_KILLED: Final = frozenset({1094, 1095})  # KILL's errors for a session that has ended, and for another account's
+_NOT_KILLED: Final = frozenset({NO_SUCH_SESSION, KILL_DENIED})
 
 
 class HandlerSession(NamedTuple):

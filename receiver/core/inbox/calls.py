@@ -12,7 +12,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
-from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirmed, Kind, NotCommitted, Stage
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import BUDGET_SPENT, CommitUnconfirmed, Kind, NotCommitted, Stage
 from orbit.runtime.exceptions import line_of
 from orbit.runtime.logs import get_logger
 from receiver.core.inbox.abandoned import HandlerSession

@@ -10,16 +10,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from orbit.backoff import backoff
-from orbit.mysql.errors import (
-    BUDGET_SPENT,
-    DEADLOCK,
-    LOCK_WAIT_TIMEOUT,
-    CommitUnconfirmed,
-    Kind,
-    NotCommitted,
-    Stage,
-    classify_application,
-)
+from orbit.error_numbers import DEADLOCK, LOCK_NOWAIT, LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import BUDGET_SPENT, CommitUnconfirmed, Kind, NotCommitted, Stage, classify_application
 from receiver.core.inbox.attempts import Retrying
 from receiver.core.inbox.blameless import Blameless
 from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
@@ -37,7 +29,6 @@ LONGEST_LOCK_DELAY_S: Final = 16.0
 """A blocked event is at most so late once its row is free. Each try before that takes a connection for 2 s."""
 
 _SHORTEST_DELAY_S: Final = 0.001
-_LOCK_NOWAIT: Final = 3572
 _BACKOFF_S: Final = {
     Kind.RETRY: (0.05, 1.0),
     Kind.UNCONFIRMED: (0.1, 2.0),  # the next try can come soon, because it waits for the old session's row lock
@@ -224,7 +215,7 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
         return False
     # A short try normally reaches its time limit before any lock timeout.
     short_try_timed_out = state.short_try and failure.reason == BUDGET_SPENT
-    return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or short_try_timed_out
+    return failure.errno in {LOCK_WAIT_TIMEOUT, LOCK_NOWAIT} or short_try_timed_out
 
 
 def _smaller_batch(state: RetryState, result: TryResult) -> int:

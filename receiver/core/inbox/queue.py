@@ -25,7 +25,8 @@ from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
-from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
+from orbit.error_numbers import DEADLOCK
+from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
 from orbit.mysql.group_commit import GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each

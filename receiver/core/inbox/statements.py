@@ -15,12 +15,13 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, and_, bindparam, case, func, literal_column, select, update
 from sqlalchemy.dialects.mysql import insert
 
+from orbit.error_numbers import DATA_OUT_OF_RANGE
 from orbit.mysql.rows import RepeatedRow
 from orbit.mysql.statement import Statement, bound, compile_statement, same
 from receiver.core.records.schema import receiver_inbox, receiver_task_views
 
-NOT_NEWER: Final = 1690
-"""ER_DATA_OUT_OF_RANGE: the error of ADVANCE_VIEW if the version is not higher than that of the view."""
+NOT_NEWER: Final = DATA_OUT_OF_RANGE
+"""The error of ADVANCE_VIEW if the version is not higher than that of the view."""
 
 _NOW: Final[ColumnElement[Any]] = func.utc_timestamp(literal_column("6"))
 

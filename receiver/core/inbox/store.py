@@ -16,8 +16,9 @@ from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
+from orbit.error_numbers import DUPLICATE_KEY
 from orbit.mysql.checks.tables import judge_shape, read_tables
-from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, Stage
+from orbit.mysql.errors import DuplicateKey, Kind, NotCommitted, Stage
 from orbit.runtime.logs import get_logger
 from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
 from receiver.core.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 from sqlalchemy.schema import CreateIndex
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, DatabaseError
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import DIALECT, Statement
 from orbit.mysql.times import LaneTimes

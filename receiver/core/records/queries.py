@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from orbit.mysql.errors import TOOK_TOO_LONG, DatabaseError
+from orbit.error_numbers import TOOK_TOO_LONG
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.statement import Statement
 from receiver.core.records import event_sql, view_sql
 from receiver.core.records.access import NOW, RowReader

@@ -30,7 +30,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
+from orbit.error_numbers import (
+    ACCESS_DENIED,
+    DATABASE_DENIED,
+    HOST_DENIED,
+    NO_SUCH_DATABASE,
+    NO_SUCH_TABLE,
+    TABLE_DENIED,
+)
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.transaction import Precondition
 from orbit.runtime.progress import idle, watched
 from receiver.core.records import fence, state
@@ -62,9 +70,7 @@ _ACCESS_DENIED_REASON: Final = (
 _RESUMED_NAME: Final = "resumed"
 """The name in `receiver_state` of the reading that the last start or replay has left."""
 
-_NO_SUCH_DATABASE: Final = 1049
-_ACCESS_DENIED_ERRORS: Final = frozenset({1044, 1045, 1130, TABLE_DENIED})
-"""MySQL's errors for no grant on the database, no account, no account for this host, and no grant on a table."""
+_ACCESS_DENIED_ERRORS: Final = frozenset({DATABASE_DENIED, ACCESS_DENIED, HOST_DENIED, TABLE_DENIED})
 
 
 class Fence:
@@ -267,7 +273,7 @@ class Fence:
         try:
             yield
         except DatabaseError as error:
-            fence_state.restoring |= error.errno in {NO_SUCH_TABLE, _NO_SUCH_DATABASE}
+            fence_state.restoring |= error.errno in {NO_SUCH_TABLE, NO_SUCH_DATABASE}
             fence_state.access_denied |= error.errno in _ACCESS_DENIED_ERRORS
             if error.errno not in {NO_SUCH_TABLE, TABLE_DENIED}:
                 raise

@@ -5,7 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.mysql.errors import TABLE_DENIED, NotCommitted
+from orbit.error_numbers import TABLE_DENIED
+from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import get_logger
 from receiver.core.records import failures, retries
 from receiver.core.records.access import execute_each, keyset_pages

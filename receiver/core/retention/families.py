@@ -5,7 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import TABLE_DENIED, NotCommitted
+from orbit.error_numbers import TABLE_DENIED
+from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import get_logger
 from receiver.core.inbox.retries import Standing
 from receiver.core.records import event_sql, families

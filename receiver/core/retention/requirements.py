@@ -5,7 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.mysql.errors import TABLE_DENIED, NotCommitted
+from orbit.error_numbers import TABLE_DENIED
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.transaction import Transaction
 from orbit.protocol.http.permissions import Permission, with_option
 from orbit.runtime.settings import SettingsError

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from msgspec import UNSET
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NotCommitted
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger

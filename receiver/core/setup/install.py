@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import TABLE_EXISTS, Kind, NotCommitted
+from orbit.error_numbers import TABLE_EXISTS
+from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from receiver.core.records.access import RowReader, sql

@@ -10,7 +10,8 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.mysql.errors import DUPLICATE_KEY, CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage
+from orbit.error_numbers import DUPLICATE_KEY
+from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from orbit.error_numbers import UNKNOWN_TIME_ZONE
 from orbit.mysql.checks.server import Problem, Requirements, check_settings, explain
 from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
 from orbit.mysql.connection.session import COLLATION
@@ -41,7 +42,6 @@ _NO_ROLLBACK: Final = Statement(
 
 _DEFAULT_UTF8MB3: Final = frozenset({"collation_connection=utf8mb3_general_ci", "collation_connection=utf8_general_ci"})
 """Django before 5.2 connects like this by default, and utf8mb4 has all its characters. Older servers call it utf8."""
-_UNKNOWN_ZONE: Final = 1298
 _GUARDS: Final = shapes_of(receiver_quarantine, receiver_state, receiver_fence)
 """The further tables on whose structure the storing of results depends. `setup.tables` decides if they must exist."""
 
@@ -94,7 +94,7 @@ async def check_session(transaction: Transaction) -> None:
         # Running any statement like a handler's makes the session switch to the DSN's time zone.
         await transaction.run_as_application(b"DO 0")
     except StatementFailed as error:
-        if error.errno != _UNKNOWN_ZONE:
+        if error.errno != UNKNOWN_TIME_ZONE:
             raise
         needed = "an offset such as +08:00, or a name in the server's time zone tables"
         raise DatabaseRefused([Problem("time_zone in the DSN", str(transaction.dsn.time_zone), needed)]) from None

@@ -10,7 +10,8 @@ from collections.abc import Collection
 from datetime import datetime
 from typing import Any, Final
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NotCommitted
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import NotCommitted
 from receiver.core.records.access import RowReader, sql
 from receiver.core.records.join_states import after_join_id
 from receiver.core.records.outbox.states import NO_QUEUE, valid_time

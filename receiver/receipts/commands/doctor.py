@@ -8,8 +8,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from orbit.error_numbers import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED
 from orbit.mysql.checks.server import Requirements, check_settings
-from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.settings import unless_blank
 from receiver.core.command.check import Check, CheckState, check_ignored_settings

@@ -6,7 +6,8 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import TABLE_DENIED, NotCommitted
+from orbit.error_numbers import TABLE_DENIED
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines

@@ -17,17 +17,11 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
+from orbit.error_numbers import DUPLICATE_KEY, NO_SUCH_TABLE, TABLE_DENIED
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.outbox.autocommit import has_autocommit
 from receiver.receipts.records.messages import READ_RESULT_CHARSET, SET_RESULT_CHARSET
-from receiver.receipts.statements import (
-    DUPLICATE_KEY,
-    NO_SUCH_TABLE,
-    TABLE_DENIED,
-    add_django_advice,
-    error_number,
-    in_database,
-)
+from receiver.receipts.statements import add_django_advice, error_number, in_database
 
 _ADVICE: Final = {
     TABLE_DENIED: "first_time needs SELECT and INSERT on this table",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.mysql.errors import TABLE_DENIED, NotCommitted
+from orbit.error_numbers import TABLE_DENIED
+from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import get_logger
 from receiver.core.command.pruning import ACCOUNT_ADVICE, PruneRun
 from receiver.core.repair import RepairRefused

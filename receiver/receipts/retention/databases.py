@@ -5,8 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from orbit.error_numbers import TABLE_DENIED
 from orbit.mysql.checks.server import read_facts
-from orbit.mysql.errors import TABLE_DENIED, DatabaseError
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from receiver.core.records.catalog import read_visible_tables
 from receiver.core.records.schema import receiver_inbox, receiver_messages

@@ -5,7 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from orbit.mysql.errors import TABLE_DENIED, DatabaseError
+from orbit.error_numbers import TABLE_DENIED
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from receiver.core.records.access import RowReader, execute_each
 from receiver.core.records.state import CALL_TIMEOUT_S

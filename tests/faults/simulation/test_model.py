@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, CommitUnconfirmed, DatabaseError, NotCommitted
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, NotCommitted
 from receiver import Router
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.calls import HandlerCalls

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pymysql
 
-from orbit.mysql.errors import DEADLOCK
+from orbit.error_numbers import DEADLOCK
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 

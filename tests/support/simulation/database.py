@@ -6,7 +6,7 @@ from collections import defaultdict
 from contextlib import nullcontext
 from itertools import count
 
-from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
+from orbit.error_numbers import DEADLOCK, LOCK_WAIT_TIMEOUT
 from orbit.mysql.times import DEFAULT_TIMES
 from tests.support.simulation.clock import now
 

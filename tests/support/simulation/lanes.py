@@ -4,10 +4,9 @@ import asyncio
 import math
 from contextlib import suppress
 
+from orbit.error_numbers import DEADLOCK, DUPLICATE_KEY
 from orbit.mysql.errors import (
     BUDGET_SPENT,
-    DEADLOCK,
-    DUPLICATE_KEY,
     CommitUnconfirmed,
     DuplicateKey,
     Kind,

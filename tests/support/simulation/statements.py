@@ -3,7 +3,7 @@
 from functools import partial
 from operator import itemgetter
 
-from orbit.mysql.errors import DUPLICATE_KEY
+from orbit.error_numbers import DUPLICATE_KEY
 from orbit.mysql.statement import Written
 from orbit.mysql.transaction import Answer
 from receiver.core.inbox import abandoned

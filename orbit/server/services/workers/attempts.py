@@ -12,6 +12,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from orbit.error_numbers import DUPLICATE_KEY
 from orbit.mysql.errors import NotCommitted
 from orbit.protocol.worker.attempt import Attempt, CommandResult, Finish, Lease, Operation
 from orbit.protocol.worker.next_task import ResultWithNext
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from orbit.server.services.workers.session import Session
 
-_DUPLICATE_KEY = 1062
 CLAIM_PATIENCE_S = 0.5
 """How long the next batch waits for a report that claims, which takes several round trips to a distant server.
 
@@ -112,7 +112,7 @@ async def _in_batch(platform: Platform, asked: CommandRequest, linger_s: float =
             )
         except NotCommitted as error:
             # The message's id was already used, perhaps for another attempt at the same time. Now look for its receipt.
-            if error.errno != _DUPLICATE_KEY or tries == 0:
+            if error.errno != DUPLICATE_KEY or tries == 0:
                 raise
             asked = replace(asked, known=True)
         else:

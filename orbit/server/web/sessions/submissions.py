@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
-from orbit.mysql.errors import DUPLICATE_KEY, NotCommitted
+from orbit.error_numbers import DUPLICATE_KEY
+from orbit.mysql.errors import NotCommitted
 from orbit.protocol.errors import ApiError, ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import SubmitTask

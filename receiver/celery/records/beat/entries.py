@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import pymysql
 
-from orbit.mysql.errors import TABLE_DENIED
+from orbit.error_numbers import TABLE_DENIED
 from orbit.runtime.exceptions import class_name
 from receiver.core.records.access import sql
 

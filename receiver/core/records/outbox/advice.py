@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from orbit import error_numbers
+
 _FEATURE_BY_TABLE: Final = {
     "receiver_bodies": "a message of this size",
     "receiver_revocations": "revoking a task",
@@ -13,19 +15,18 @@ _FEATURE_BY_TABLE: Final = {
 
 def outbox_advice(error: BaseException, *, migrate: str = "`receiver migrate` or Django's migrate") -> str:
     """Return advice for a driver's error from the INSERT or a sender's other statements, or else an empty text."""
-    # MySQL's error 1048 is a NULL in a NOT NULL column, and 1146 is a missing table.
     # This also sees the application's own errors. Reading a text that mysqlclient could not decode kills the process.
-    if error.args[:1] not in [(1048,), (1146,)]:
+    if error.args[:1] not in [(error_numbers.NULL_NOT_ALLOWED,), (error_numbers.NO_SUCH_TABLE,)]:
         return ""
     match error.args:
-        case (1048, str(message)) if "'request_sha256'" in message:
+        case (error_numbers.NULL_NOT_ALLOWED, str(message)) if "'request_sha256'" in message:
             return "the outbox has this key with other content: only if this is other work, give it its own key"
-        case (1146, str(message)) if ".receiver_outbox'" in message:
+        case (error_numbers.NO_SUCH_TABLE, str(message)) if ".receiver_outbox'" in message:
             return (
                 f"the database has no outbox: use the receiver's, and run {migrate}. Without Django, a new database"
                 " needs `receiver init --embedded`. If this database is a tenant's, set RECEIVER_SHARED_OUTBOX to 1"
             )
-        case (1146, str(message)):
+        case (error_numbers.NO_SUCH_TABLE, str(message)):
             for table, feature in _FEATURE_BY_TABLE.items():
                 if f".{table}'" in message:
                     return f"{feature} needs the table {table}: run {migrate}"

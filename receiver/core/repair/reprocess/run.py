@@ -23,9 +23,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 import msgspec
 
 from orbit.backoff import backoff
+from orbit.error_numbers import DEADLOCK
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
-from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, NotCommitted
+from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
 from receiver.core.inbox.blameless import Blameless
 from receiver.core.inbox.call_clock import LONGEST_WAIT_S

@@ -19,7 +19,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.errors import DUPLICATE_KEY, NotCommitted
+from orbit.error_numbers import DUPLICATE_KEY
+from orbit.mysql.errors import NotCommitted
 from receiver.core.records import event_sql, view_sql
 from receiver.core.repair.verify.examine import find_faults
 from receiver.core.repair.verify.rules import Problem, Scope, View, check_row, is_contested, is_repairable

@@ -10,7 +10,8 @@ import pytest
 from sqlalchemy import text
 from sqlalchemy.exc import IntegrityError
 
-from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT, NotCommitted
+from orbit.error_numbers import DEADLOCK, LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import NotCommitted
 from orbit.mysql.times import LaneTimes
 from orbit.mysql.transaction import JOINED_BYTES
 from receiver import testing

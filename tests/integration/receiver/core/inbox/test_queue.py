@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
 from orbit.runtime import lease_clock
 from receiver import Router
 from receiver.core.inbox.decision import Acknowledge

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from orbit.mysql.errors import DEADLOCK, Kind, NotCommitted, Stage
+from orbit.error_numbers import DEADLOCK
+from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.runtime import lease_clock
 from receiver import Router
 from receiver.core.inbox.calls import Span
