@@ -22,7 +22,7 @@ from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.core.inbox.attempts import RETRYING, GivingUp, Retrying
 from receiver.core.inbox.decision import Pause, Release, retry_delay
 from receiver.core.inbox.outcome import Discarded, HandlerFailed, Outcome
-from receiver.core.quarantine.refusal import DISCARDED, GIVEN_UP_SUFFIX, RefusedEvent
+from receiver.core.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent
 from receiver.core.quarantine.rows import CALL_S
 from receiver.core.setup.admission import Refusal
 from receiver.exactly_once.giving_up import give_up
@@ -65,7 +65,7 @@ class OwnRetries(RetryRules):
         if isinstance(error, HandlerFailed) and isinstance(error.error, Retrying | GivingUp):
             (delivery,) = deliveries  # such a function is called for one event
             release = await self._prepare_release(delivery, error.error, has_decrypted=error.has_decrypted)
-            if release.cause == DISCARDED:
+            if release.discarded:
                 self._given_up.append(delivery.delivery_id)
             return release
         if isinstance(error, Discarded):
@@ -81,7 +81,7 @@ class OwnRetries(RetryRules):
     ) -> RetryLater:
         """Prepare the release of a delivery, and return the exception that tells the SDK to release it.
 
-        The cause RETRYING marks a retry that the function has asked for, and DISCARDED one that `finish` will discard.
+        The cause RETRYING marks a retry that the function has asked for, and `discarded` one that `finish` ends.
         """
         event, error = delivery.event, decision.error
         # The reason says "the task has given up". A retry only logs `failure.signature`, which is the exception's class
@@ -118,7 +118,7 @@ class OwnRetries(RetryRules):
         _log.error(
             "task has failed for good", **log_fields, reason=failure.signature, **self._exception_fields(failure)
         )
-        return RetryLater(_DELAY_UNTIL_DISCARD_S, cause=DISCARDED)
+        return RetryLater(_DELAY_UNTIL_DISCARD_S, discarded=True)
 
     async def _grant_attempts_if_needed(self, delivery: Delivery) -> None:
         """Give a delivery more attempts at its last one, because a task may allow more tries than the subscription."""
