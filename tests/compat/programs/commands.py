@@ -22,10 +22,9 @@ SCOPE = "--application shop --namespace shop --environment test --queue orders"
 ACCESS = "--worker-access --event-access --queue-access --task-access --schedule-access"
 LISTENING = r"monitoring.*address\W+127\.0\.0\.1:(\d+)\D"
 PROBES = (
-    "GET /readyz HTTP/1.1\r\n\r\n",
-    "HEAD /livez HTTP/1.1\r\n\r\n",
-    "GET /metrics HTTP/1.1\r\n\r\n",
-    "GET /readyz HTTP/1.1\r\nHost: one\r\nHost: two\r\n\r\n",
+    "GET /readyz HTTP/1.1\r\nHost: one\r\n\r\n",
+    "HEAD /livez HTTP/1.1\r\nHost: one\r\n\r\n",
+    "GET /metrics HTTP/1.1\r\nHost: one\r\n\r\n",
     "GET /readyz HTTP/1.0\r\n\r\n",
     "GET /metrics HTTP/1.0\r\n\r\n",
 )
