@@ -335,20 +335,6 @@ receiver_retries: Final = Table(
     **_OPTIONS,
 )
 
-FEATURES: Final = {
-    receiver_revocations: "revoking tasks",
-    receiver_bodies: "large messages of Celery",
-    receiver_control: "Celery's remote control",
-    receiver_results: "Celery's result backend",
-    receiver_joins: "chords and `after`",
-    receiver_members: "chords and `after`",
-    receiver_beat: "Celery's scheduler in the workers",
-    receiver_receipts: "`once`",
-    receiver_messages: "`first_time`",
-    receiver_failures: "tracebacks of failed results",
-}
-"""The tables that only one feature needs."""
-
 
 def shapes_of(*tables: Table) -> dict[str, TableShape]:
     return {table.name: expected_shape(table) for table in tables}

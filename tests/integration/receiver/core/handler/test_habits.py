@@ -109,12 +109,12 @@ async def test_a_coroutine_that_is_kept_for_later_is_no_mistake(receiver, lane):
 
 async def test_a_forgotten_await_that_loses_nothing_stays_a_warning(receiver, lane):
     async def handler(tx, _):
-        tx.session.add(Note(name="flushed"))
-        tx.session.flush()
+        asyncio.sleep(0)
+        await write(tx)
 
     with pytest.warns(RuntimeWarning, match="never awaited"):
         await apply(lane, handler)
-    assert await notes(receiver) == {"flushed"}
+    assert await notes(receiver) == {"written"}
 
 
 async def test_a_write_after_the_return_is_reported(receiver, lane):
