@@ -35,6 +35,7 @@ from orbit.mysql.explanations import explanation
 from orbit.protocol.version import VERSION
 from orbit.server.records import baseline, fence
 from orbit.server.records.layout import COMPATIBILITY, EMBEDDED, PREFIX, VERSION_TABLE
+from orbit.server.records.tables import metadata
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -56,7 +57,6 @@ LOCK_PAUSE_S: Final = 2.0
 LOCK_TRIES: Final = 20
 READ_BUDGET_S: Final = 5.0
 
-
 _LOCK_ERRORS: Final = frozenset({LOCK_WAIT_TIMEOUT, DEADLOCK})
 """A wait has timed out, or would never have ended."""
 _MIGRATE: Final = "`manage.py migrate` or `receiver migrate`" if EMBEDDED else "orbit-admin migrate"
@@ -65,6 +65,10 @@ _REVISION_FILE: Final = re.compile(r"r([0-9]{4})_")
 _CURRENT: Final = text(
     "SELECT version_num, (SELECT table_comment FROM information_schema.tables"
     f" WHERE table_schema = DATABASE() AND table_name = '{VERSION_TABLE}') FROM {VERSION_TABLE}"
+)
+_VISIBLE: Final = text(
+    "SELECT table_name FROM information_schema.tables"
+    f" WHERE table_schema = DATABASE() AND table_name IN {tuple(metadata.tables)}"
 )
 _HOLDERS: Final = (
     "SELECT DISTINCT object_schema, processlist_id FROM performance_schema.metadata_locks"
@@ -79,7 +83,7 @@ class MigrationError(Exception):
 
 
 class UnknownSchema(Exception):
-    """The database has the schema of another version."""
+    """The database has the schema of another version, or the account cannot see all of it."""
 
 
 @cache
@@ -158,6 +162,7 @@ async def check_schema(pool: LanePool) -> None:
             raise
         found = {}
     if len(found) == 1 and all(is_compatible(head_revision(), *row) for row in found.items()):
+        await _require_all_tables(pool)
         return
     is_newer = max(found, default="") > head_revision()
     advice = "install the version that has migrated it" if is_newer else f"run {_MIGRATE} in this version"
@@ -165,6 +170,16 @@ async def check_schema(pool: LanePool) -> None:
         f"the database has schema revision {', '.join(found) or 'none'}, but version {VERSION} needs {head_revision()};"
         f" {advice}"
     )
+
+
+async def _require_all_tables(pool: LanePool) -> None:
+    """An account with grants on single tables has none on one that a migration has added."""
+    visible = await pool.read(lambda tx: tx.fetch(_VISIBLE), budget_s=READ_BUDGET_S)
+    if hidden := sorted(metadata.tables.keys() - {name for (name,) in visible}):
+        raise UnknownSchema(
+            f"the account sees no table {', '.join(hidden)}. Unless a backup is being loaded, GRANT it SELECT, INSERT,"
+            " UPDATE and DELETE there"
+        )
 
 
 def alembic_config() -> Config:

@@ -169,7 +169,7 @@ async def _add_quarantine(
         async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
             stored = doubtful - {entry.delivery_id for entry in await quarantine.find_unstored(list(doubtful))}
     except (DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says
-        failed.uncounted = failed.uncounted or "The quarantine did not answer in time"
+        failed.uncounted = failed.uncounted or "The quarantine could not be read"
         return set()
     if is_closed:  # none of the others will be sent, even if Orbit has not marked it as missed yet
         deliveries = [delivery for delivery in deliveries if delivery.discarded]

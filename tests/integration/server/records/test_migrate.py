@@ -257,6 +257,17 @@ async def test_a_server_serves_a_compatible_schema_and_no_other(
         await refused(migrated_dsn)
 
 
+async def test_an_account_without_a_grant_on_a_new_table_is_refused(mysql, migrated_dsn):
+    root, account = mysql.admin.with_database(migrated_dsn.database), f"`{migrated_dsn.user}`@`%`"
+    await admin.sql(root, f"REVOKE ALL ON `{migrated_dsn.database}`.* FROM {account}")
+    for (table,) in await admin.sql(root, "SHOW TABLES"):
+        if not table.endswith("subscription_gaps"):
+            await admin.sql(root, f"GRANT SELECT, INSERT, UPDATE, DELETE ON `{table}` TO {account}")
+    async with closing(LanePool(migrated_dsn, 1, name="check")) as pool:
+        with pytest.raises(UnknownSchema, match=r"no table \w*subscription_gaps\."):
+            await check_schema(pool)
+
+
 LAST_RELEASE = RELEASES[NEWEST].platform
 HARMLESS = re.compile(r"\s*(SELECT|SHOW|DESCRIBE|CREATE TABLE|CREATE INDEX|ALTER TABLE|UPDATE|INSERT|COMMIT)\b")
 

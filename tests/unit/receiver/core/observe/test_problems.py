@@ -130,7 +130,7 @@ def test_a_failure_of_the_database_does_not_point_to_the_quarantine() -> None:
 
 
 def test_the_quarantine_is_reported_even_if_it_could_not_be_counted_with_orbit() -> None:
-    for backlog in (Unanswered("no answer"), failing(uncounted="The quarantine did not answer in time")):
+    for backlog in (Unanswered("no answer"), failing(uncounted="The quarantine could not be read")):
         assert "3 refused events" in find_problems(FINE, None, backlog, ID, quarantined=3)[0].title
 
 
