@@ -79,7 +79,7 @@ async def test_without_orbit_and_a_subscription_id_the_database_is_still_reporte
 
     await shop.fail("order-1")
     variables = {name: value for name, value in shop.variables.items() if name != "ORBIT_SUBSCRIPTION_ID"}
-    async with monitoring(Address("127.0.0.1", 0), {"/v1/subscriptions": unavailable}) as address:
+    async with monitoring(Address("127.0.0.1", 0), {"/v1/permissions": unavailable}) as address:
         answer = await shop.run("status --json", variables | {"ORBIT_URL": f"http://{address}"})
     (status,) = answer.objects
     assert (answer.code, status["quarantined"], "verdict" in status) == (1, 1, False)
