@@ -23,6 +23,7 @@ from receiver.core.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+    from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
     from receiver.core.records.access import RowReader
@@ -130,3 +131,20 @@ class Adopter:
         if ids:
             await self._rows.lane.run(work, budget_s=self._rows.budget_s)
         self._after = page[-1][0] if len(page) == PAGE_SIZE else None
+
+
+# 0.13.0 keeps no periods without a handler; see `records.unhandled`. But each of its starts notes a changed handler.
+_LAST_CHANGE: Final = sql("SELECT value, updated_at FROM receiver_state WHERE $scope AND name = 'configured_handler'")
+
+
+async def adopt_period(
+    tx: Transaction, scope: Mapping[str, str], since: datetime | None, *, is_known: bool
+) -> tuple[datetime | None, datetime | None]:
+    """Return the beginning of the open period, and its end if 0.13.0 has started with a handler since.
+
+    Unless the period `is_known`, it began when 0.13.0 started without the handler that it had before.
+    """
+    handler_name, changed_at = await tx.fetch_one(_LAST_CHANGE, dict(scope)) or (None, None)
+    if not is_known and handler_name == "":
+        return changed_at, None
+    return since, changed_at if since and changed_at and handler_name and changed_at > since else None

@@ -1,0 +1,134 @@
+"""Remember which results were stored while no handler was set, until a handler has had them or they are given up.
+
+A mark for each result would double the rows of a receiver that never has a handler. So `receiver_state` has *periods*
+of the inbox's `accepted_at`. One is open while the receiver runs without a handler. Its ends are exact, because
+`setup.admission` lets only one kind of process store at a time: a period is closed after the note that stops those
+without a handler, and those with one store nothing while it is open.
+
+The functions run in the caller's transaction. Those that write lock `SINCE_NOTE` first.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from receiver.core.records import previous_release, state
+from receiver.core.records.access import NOW, sql
+from receiver.core.records.schema import TASK_OF_EVENT
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit.mysql.transaction import Transaction
+
+SINCE_NOTE: Final = "unhandled_since"
+"""Names the beginning of the open period. It is empty if there is none."""
+_REMAINING_NOTE: Final = "unhandled"
+DEMO_TASK: Final = "receiver.demo"
+"""The name of the task of `receiver demo`, whose result is for no handler."""
+
+_IS_DEMO: Final = f"JSON_VALUE(IF(JSON_VALID(event), event, NULL), '$.handler') <=> '{DEMO_TASK}'"
+_IN_PERIOD: Final = (
+    "FROM receiver_inbox WHERE $scope AND accepted_at >= $at AND (accepted_at > $at OR event_id > $after)"
+    f" AND accepted_at < $until AND applied = 1 AND NOT {_IS_DEMO}"
+)
+_COUNT: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 {_IN_PERIOD} LIMIT $most) AS found")
+PAGE: Final = sql(
+    f"SELECT accepted_at, event_id {_IN_PERIOD} ORDER BY accepted_at, event_id LIMIT $most LOCK IN SHARE MODE"
+)
+"""The lock waits for the last transactions of a process without a handler."""
+DEMOS_AMONG: Final = sql(
+    f"SELECT event_id FROM receiver_inbox WHERE $scope AND event_id IN ($event_ids) AND {_IS_DEMO}"
+)
+LOCK_VIEWS: Final = sql(
+    "SELECT applied_events FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id = $task_id FOR UPDATE"
+)
+OF_TASK: Final = sql(
+    f"SELECT consumer_name, accepted_at, event FROM receiver_inbox WHERE {TASK_OF_EVENT} = $task_id"
+    " AND consumer_name IN ($names) AND queue_id = $queue_id AND applied = 1"
+)
+
+
+class Period(msgspec.Struct):
+    """The results that were stored before `until`, and after the one with the time `at` and the id `after`."""
+
+    at: datetime
+    until: datetime
+    after: str = ""
+
+    def has(self, accepted_at: datetime, event_id: str) -> bool:
+        return (self.at, self.after) < (accepted_at, event_id) and accepted_at < self.until
+
+
+class Remaining(msgspec.Struct):
+    """What a handler has yet to get: the results of the `periods`, and the events for which it has `failed`."""
+
+    periods: list[Period] = []
+    failed: list[str] = []
+
+
+async def is_noted(tx: Transaction, scope: Mapping[str, str], *, has_handler: bool) -> bool:
+    """Whether `note_binding` has nothing to change, as at most starts."""
+    text = await state.read(tx, scope, SINCE_NOTE)
+    since, until = await previous_release.adopt_period(tx, scope, _time(text), is_known=text is not None)
+    return since is None if has_handler else bool(text) and until is None
+
+
+async def note_binding(tx: Transaction, scope: Mapping[str, str], *, has_handler: bool) -> None:
+    """Open or close the period, before a process stores results. Repeating this changes nothing."""
+    is_known = await state.read(tx, scope, SINCE_NOTE) is not None
+    since = _time(await state.setdefault(tx, scope, SINCE_NOTE, ""))
+    since, until = await previous_release.adopt_period(tx, scope, since, is_known=is_known)
+    ((now,),) = await tx.fetch(NOW)
+    if since and (until or has_handler):
+        remaining = await read_closed(tx, scope)
+        remaining.periods.append(Period(since, until or now))
+        await write_closed(tx, scope, remaining)
+        since = None
+    await state.write(tx, scope, SINCE_NOTE, "" if has_handler else (since or now).isoformat())
+
+
+async def read_remaining(tx: Transaction, scope: Mapping[str, str]) -> Remaining:
+    """Like `read_closed`, but with the open period up to now."""
+    text = await state.read(tx, scope, SINCE_NOTE)
+    remaining = await read_closed(tx, scope)
+    since, until = await previous_release.adopt_period(tx, scope, _time(text), is_known=text is not None)
+    if since:
+        remaining.periods.append(Period(since, until or (await tx.fetch(NOW))[0][0]))
+    return remaining
+
+
+async def count(tx: Transaction, scope: Mapping[str, str], remaining: Remaining, most: int) -> int:
+    """Count the results, but no more than `most` in a period."""
+    found = len(remaining.failed)
+    for period in remaining.periods:
+        found += (await tx.fetch(_COUNT, {**scope, **msgspec.structs.asdict(period), "most": most}))[0][0]
+    return found
+
+
+async def give_up(tx: Transaction, scope: Mapping[str, str]) -> None:
+    if await state.setdefault(tx, scope, SINCE_NOTE, ""):
+        await state.write(tx, scope, SINCE_NOTE, (await tx.fetch(NOW))[0][0].isoformat())
+    await write_closed(tx, scope, Remaining())
+
+
+async def lock_closed(tx: Transaction, scope: Mapping[str, str]) -> Remaining:
+    await state.setdefault(tx, scope, SINCE_NOTE, "")
+    return await read_closed(tx, scope)
+
+
+async def read_closed(tx: Transaction, scope: Mapping[str, str]) -> Remaining:
+    return msgspec.json.decode(await state.read(tx, scope, _REMAINING_NOTE) or "{}", type=Remaining)
+
+
+async def write_closed(tx: Transaction, scope: Mapping[str, str], remaining: Remaining) -> None:
+    await state.write(tx, scope, _REMAINING_NOTE, msgspec.json.encode(remaining).decode())
+
+
+def _time(text: str | None) -> datetime | None:
+    return datetime.fromisoformat(text) if text else None
