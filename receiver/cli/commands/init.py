@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
 
-from orbit.mysql.errors import DatabaseError, NotCommitted
+from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import configured_level
 from orbit.runtime.output import write_lines
 from orbit.sdk import HTTPError
@@ -25,7 +24,6 @@ from receiver.core.records.migrate import migrate
 from receiver.core.restore.gap import end_gap_if_empty
 from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
 from receiver.core.setup.install import AlreadyInstalled, init
-from receiver.core.setup.last_handler import check_reopened
 from receiver.core.setup.node import check_node
 from receiver.core.setup.subscribe import find_first_closed, list_other_receivers, subscribe, window_advice
 
@@ -126,10 +124,7 @@ def _subscribe(settings: Settings) -> None:
 async def _subscribe_with_database(settings: Settings) -> Subscription:
     async with connect_orbit_and_database(settings, "receiver-init") as (client, lane):
         await check_node(client)
-        subscription = await subscribe(settings, lane)
-        with suppress(DatabaseError):  # the receiver's start repeats the check
-            await check_reopened(client, lane, settings, subscription)
-        return subscription
+        return await subscribe(settings, lane)
 
 
 async def _say_what_was_missed(settings: Settings, subscription: Subscription) -> bool:

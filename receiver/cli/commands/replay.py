@@ -224,7 +224,6 @@ async def _warn_of_dangers(
         others := await last_handler.find_receivers_with_same_handler(lane, settings, earlier_names)
     ):
         _warn_and_confirm(f"the receiver {others[0]} has the same handler, so a replay can double your rows")
-        await last_handler.record_same_handler(client, lane, settings, settings.handler_name, others)
 
 
 def _warn_and_confirm(danger: str) -> None:
