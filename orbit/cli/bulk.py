@@ -62,7 +62,8 @@ class Change:
 
     `call` must be safe to repeat, and returns one of `outcomes`, or CHANGED. `states` are those in which it is allowed.
     `skip_listed` and `skip_named` return the reason to leave a task alone, for --all and for a given id.
-    `check_plan` gets the complete plan, and can take tasks out of it.
+    `check_plan` gets the complete plan, and can take tasks out of it. With `names_refusals`, the command prints why the
+    node has refused a task, because the reason can be another task.
     """
 
     verb: str
@@ -73,6 +74,7 @@ class Change:
     skip_named: Callable[[OrbitClient, str], Awaitable[str | None]] | None = None
     check_plan: Callable[[OrbitClient, Plan], Awaitable[None]] | None = None
     repeats_effects: bool = False
+    names_refusals: bool = False
 
 
 async def plan_all(client: OrbitClient, change: Change, states: Iterable[TaskState], selection: Selection) -> Plan:
@@ -130,6 +132,8 @@ async def _change_all(client: OrbitClient, change: Change, task_ids: Collection[
             # A task that was there and is not found has ended, and the retention has removed it.
             if error.code not in {ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND}:
                 raise
+            if change.names_refusals and error.code == ErrorCode.STATE_CONFLICT:
+                say(f"{task_id}: {error.message}")
             outcome = CHANGED
         counts[outcome] += 1
         shown(1)

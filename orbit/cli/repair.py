@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import IO, Any, Final
 
 import click
+import msgspec
 from msgspec import UNSET
 
 from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
@@ -221,8 +222,8 @@ def resolve(
 ) -> None:
     """Record the outcome of tasks that need review.
 
-    Each task gets this state, and all subscribers get an event. The evidence is stored in the task's audit. Needs the
-    permission tasks:manage.
+    Each task gets this state, and all subscribers get an event. The evidence is stored in the task's audit. SUCCEEDED
+    is refused while a retry of the task is open or has succeeded. Needs the permission tasks:manage.
 
     For one id, this prints the task. For several or --all, it prints numbers, and is safe to interrupt and to repeat.
     """
@@ -256,7 +257,9 @@ def resolve(
         replaced = not include_retried and task.retried
         return f"{_RETRIED}; to resolve them too, add --include-retried" if replaced else None
 
-    change = Change(verb="resolve", outcomes=("resolved",), states=_REVIEW, call=call, skip_listed=skip)
+    change = Change(
+        verb="resolve", outcomes=("resolved",), states=_REVIEW, call=call, skip_listed=skip, names_refusals=True
+    )
     targets.apply(change, _REVIEW, as_json=as_json, key=key)
 
 
@@ -275,7 +278,8 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
     """Run tasks again, each as a new task.
 
     This is possible for tasks that need review, failed or were cancelled. The old task keeps its state, and no longer
-    counts as open. If it had an effect, that can happen twice. Needs the permission tasks:manage.
+    counts as open. If it had an effect, that can happen twice. It is refused while another retry of the same task is
+    open or has succeeded. Needs the permission tasks:manage.
 
     For one id, this prints the new task. For several or --all, it prints numbers and skips tasks that were retried
     before, so it is safe to interrupt and to repeat. Only with --again does a repeated command also retry the tasks
@@ -304,10 +308,11 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
         states=RETRIABLE,
         call=_retry_once,
         skip_listed=skip,
-        # A single id is retried however often it was before, and its dry run must say the same.
-        skip_named=_retried_before if len(targets.task_ids) > 1 else None,
+        # A single id is retried again if its retries have failed, and its dry run must say the same.
+        skip_named=_retried_before if len(targets.task_ids) > 1 else _has_live_retry,
         check_plan=warn_of_resent if len(targets.task_ids) == 1 else skip_resent,
         repeats_effects=True,
+        names_refusals=True,
     )
     targets.apply(change, _REVIEW, as_json=as_json, key=key)
 
@@ -319,8 +324,26 @@ async def _retry_once(client: OrbitClient, task_id: str) -> str:
 
 
 async def _retried_before(client: OrbitClient, task_id: str) -> str | None:
-    # Only a listed task has `retried`. The node reads that from the audit too.
-    async for page in every(lambda place: client.list_audit(task_id, after=place)):
-        if any(entry.action == "task.retry" for entry in page.entries):
-            return _RETRIED
+    return _RETRIED if await _retries_of(client, task_id) else None
+
+
+async def _has_live_retry(client: OrbitClient, task_id: str) -> str | None:
+    """Foresee the node's usual refusal, for a dry run. Only the node also looks at the task's earlier relatives."""
+    retry_ids = await _retries_of(client, task_id)
+    while retry_ids:
+        task = await client.get_task(retry_ids.pop())
+        later_ids = await _retries_of(client, task.task_id)
+        if task.state not in RETRIABLE or (task.state in _REVIEW and not later_ids):
+            return f"{_RETRIED}, and the retry {task.task_id} is {task.state.value}"
+        retry_ids += later_ids
     return None
+
+
+async def _retries_of(client: OrbitClient, task_id: str) -> list[str]:
+    # Only a listed task has `retried`. The node reads that from the audit too.
+    return [
+        str(msgspec.json.decode(entry.details)["new_task_id"])
+        async for page in every(lambda place: client.list_audit(task_id, after=place))
+        for entry in page.entries
+        if entry.action == "task.retry"
+    ]

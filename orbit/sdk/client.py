@@ -315,7 +315,10 @@ class OrbitClient(ScheduleMethods):
         return await self._http.call("POST", path, Task, body=resolution, operation_key=operation_key)
 
     async def retry_task(self, operation_key: str, task_id: str, /) -> TaskAccepted:
-        """Run a task again, as a new task. Safe to repeat with the same key."""
+        """Run a task again, as a new task. Safe to repeat with the same key.
+
+        It is refused with STATE_CONFLICT while another retry of the same task is open or has succeeded.
+        """
         path = f"{_task(task_id)}/retry"
         with tracing.submission(self.credentials.queue_id):
             return await self._http.call(

@@ -8,6 +8,7 @@ attempt           how the end of an attempt changes its task
 cause             one line that says why a task has not succeeded
 cancel            what a request to cancel does
 recovery          what an operator may do with a task that Orbit cannot finish
+family            whether another retry of the task stands in the way
 dispatch          how many tasks may be assigned
 backlog           what a node remembers about waiting tasks
 reservation       when a concurrency key is kept for another worker's task

@@ -8,6 +8,7 @@
 | WAITING, LEASED, RUNNING | refused                          | refused                  |
 
 A retry does not change the old task. A resolution removes `effect_uncertain`, because it says what the effect was.
+`family` has further conditions for a retry and for SUCCEEDED.
 """
 
 from __future__ import annotations

@@ -9,4 +9,5 @@ search          finds tasks, with their calls and the state of their results
 celery          reads the tasks with one Celery id as one history
 cancel          cancels a task
 recovery        resolves or retries a task for an operator
+families        locks a task and its retries for that
 """

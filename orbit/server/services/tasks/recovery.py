@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from orbit.protocol.http.tasks import (
     EXECUTION_MS_MIN,
     RecoverySafety,
+    Resolution,
     ResolveTask,
     SubmitTask,
     Task,
@@ -26,12 +27,14 @@ from orbit.protocol.http.tasks import (
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import format_time, new_id
 from orbit.server.decide import recovery as decide
+from orbit.server.decide.family import check_no_rival
 from orbit.server.offload import offload
 from orbit.server.records.keys import labels_of
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services import audit
 from orbit.server.services.operations import Operation, once
 from orbit.server.services.tasks import read
+from orbit.server.services.tasks.families import lock_with_family
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -65,8 +68,10 @@ async def resolve(platform: Platform, caller: Caller, operation_key: str, task_i
 
     async def work(tx: Transaction) -> None:
         ledger = await Ledger.open(tx, platform.wake, caller.queue_id)
-        row = read.owned(caller, await ledger.lock_task(task_id))
+        row, family = await lock_with_family(tx, ledger, caller, task_id)
         change = decide.resolve(TaskState(row["state"]), request, checked.result)
+        if request.outcome is Resolution.SUCCEEDED:
+            check_no_rival(task_id, family)
         row = await ledger.write(row, change)
         details: dict[str, Value] = {"outcome": request.outcome.value, "version": str(row["version"])}
         if request.error_code is not UNSET:
@@ -90,8 +95,9 @@ async def retry(
 
     async def work(tx: Transaction) -> None:
         ledger = await Ledger.open(tx, platform.wake, caller.queue_id)
-        row = read.owned(caller, await ledger.lock_task(task_id))
+        row, family = await lock_with_family(tx, ledger, caller, task_id)
         decide.retry(TaskState(row["state"]))
+        check_no_rival(task_id, family)
         await ledger.create(
             NewTask(
                 task_id=made,

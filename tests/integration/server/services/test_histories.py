@@ -131,7 +131,8 @@ async def test_a_history_is_as_old_as_its_newest_task(story):
 
 async def test_several_retries_of_one_task_wait_for_each_other(story):
     first = await story.send("failed")
-    retries = [await story.retry(first, end) for end in ("waiting", "ok")]
+    retries = [await story.retry(first, end) for end in ("failed", "ok")]
+    await story.end(retries[0], "waiting")  # earlier releases allowed two at a time
     assert await story.left_after(31) == {first, *retries}
     await story.end(retries[0], "failed")
     assert await story.left_after(0) == set()

@@ -239,6 +239,7 @@ async def test_a_retry_is_done_once_for_its_key(floor: Floor) -> None:
     old_id, other_id = [(await floor.under_review()).task.task_id for _ in range(2)]
 
     answers = await asyncio.gather(*(retry(floor.api, old_id, "again") for _ in range(8)))
+    await floor.api.cancel(answers[0].json()["task"]["task_id"])
     another = await retry(floor.api, old_id, "once-more")
     other_task = await retry(floor.api, other_id, "again")
 

@@ -301,10 +301,11 @@ async def test_a_person_resolves_while_the_late_worker_reports_and_somebody_retr
         disposition, resolved, retried = await asyncio.gather(late(one), word(one, said), again(one))
 
         task = await check_history(floor, one.task.task_id)
-        assert (disposition, resolved) == (Disposition.EVIDENCE_ONLY, 200)
-        assert (task["state"], "result" in task, "effect_uncertain" in task) == (said, False, False)
-        # Once somebody found that it had succeeded it is not done again.
-        assert retried == 201 or (retried, said) == (409, "SUCCEEDED")
+        assert disposition is Disposition.EVIDENCE_ONLY
+        # A success and a retry exclude each other.
+        assert (resolved, retried) in ({(200, 409), (409, 201)} if said == "SUCCEEDED" else {(200, 201)})
+        state = said if resolved == 200 else "NEEDS_REVIEW"
+        assert (task["state"], "result" in task, "effect_uncertain" in task) == (state, False, resolved != 200)
         [attempt] = await floor.attempts(one.task.task_id)
         assert [kept["result"] for kept in attempt["evidence"]] == [{"late": True}]
         if retried == 201:

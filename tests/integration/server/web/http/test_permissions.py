@@ -20,6 +20,7 @@ async def test_only_a_reader_gets_stored_payloads_and_results(node, platform_dsn
         task_id = (await floor.under_review(key="order", payload="private question")).task.task_id
         open_ = [(await api.cancel(task_id)).json()]
         open_ += [(await retry(api, task_id, "again")).json()["task"] for _ in range(2)]
+        await api.cancel(open_[-1]["task_id"])
         done = [(await resolve(api, task_id, "SUCCEEDED", "end", result="private answer")).json() for _ in range(2)]
         done += [(await api.submit("order", payload="private question")).json()["task"]]
         done += [(await api.cancel(task_id)).json()]
