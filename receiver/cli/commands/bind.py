@@ -11,7 +11,7 @@ from orbit.runtime.output import write_lines
 from receiver.core.command.run import connect_orbit_and_database, print_stderr, with_settings
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.settings import load_consume_settings
-from receiver.core.setup.binding import rebind
+from receiver.core.setup.binding import read_database_identity, rebind
 from receiver.core.setup.senders import read_other_senders
 from receiver.core.setup.startup import check_at_start
 from receiver.core.setup.tables import ALL_TABLES, check_tables
@@ -30,6 +30,7 @@ async def bind(settings: ConsumeSettings) -> None:
         await check_tables(lane, writes=ALL_TABLES)
         await check_at_start(lane)
         other_senders = await read_other_senders(lane, settings)
+        database = await read_database_identity(lane, settings)
         new = await rebind(client, lane, settings)
     if other_senders:
         print_stderr(
@@ -49,7 +50,13 @@ async def bind(settings: ConsumeSettings) -> None:
         # After a mere rename, the events under the old name are still recognised, even if `database_id` is new. But an
         # old name is only remembered if a handler has run under it.
         keeps_stored_rows = old.name != new.name and old.location == new.location and old.handler
-        if old.database_id != new.database_id and not keeps_stored_rows:
+        if database.is_copy:
+            if not settings.embedded:  # otherwise, each of the two has its own Orbit
+                print_stderr(
+                    f"no receiver of this subscription starts on {database.home} any more; to fetch the results that"
+                    " were stored there after the copy was made, run: receiver replay --missing"
+                )
+        elif old.database_id != new.database_id and not keeps_stored_rows:
             print_stderr(
                 "this is another inbox: an event that is delivered again or replayed reaches your handler again"
             )

@@ -9,6 +9,10 @@ A database is identified by a random id in `receiver_state`, which replicas and 
 the first start has no id. It is identified by its location instead: the same server and database name as at the last
 start. Orbit also remembers whether there is a handler, because such a dump does not say so.
 
+A copy, as for staging, has the id too. So the database's name is stored beside the id, and a database that has another
+name by now is refused. The server does not count, because a failover changes it. `receiver bind` gives a copy a new id,
+so that the original is refused from then on.
+
 Everything here is safe to cancel and to repeat. The id is committed before it is sent to Orbit, and on both sides the
 first writer wins.
 """
@@ -47,9 +51,21 @@ SET_HANDLER_ADVICE: Final = (
     "set RECEIVER_HANDLER=module:function, also if your program passes the handler to a Receiver. With Django, use"
     " manage.py, or set DJANGO_SETTINGS_MODULE. Only if you have removed the handler for good, run: receiver bind"
 )
+_COPY_ADVICE: Final = (
+    "if this copy replaces the original, stop the original's receivers, and run: receiver bind. Otherwise correct"
+    " ORBIT_RECEIVER_DSN, or give the copy a queue of its own in Orbit"
+)
+_EMBEDDED_COPY_ADVICE: Final = (
+    "correct ORBIT_RECEIVER_DSN. To work on the copy, which also runs the tasks that were waiting in the original, run:"
+    " receiver bind"
+)
+_HOME_NOTE: Final = "database_name"
+"""Its value is `ID:NAME`. It says nothing about another id, as after somebody has deleted the id of a copy."""
 
 # With the port, because servers that were copied from one data directory share their UUID.
-_LOCATION: Final = Statement("SELECT LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)")
+_LOCATION: Final = "LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)"
+_NAME: Final = "IF(@@lower_case_table_names, LOWER(DATABASE()), DATABASE())"
+_READ_PLACE: Final = Statement(f"SELECT {_LOCATION}, {_NAME}")
 
 T = TypeVar("T")
 
@@ -71,16 +87,25 @@ class BindingRefused(Exception):
 class DatabaseIdentity(NamedTuple):
     """The identity of a receiver's database, and whether it has recorded that the receiver uses a handler.
 
-    Without `has_state`, the account cannot read `receiver_state`, so only the location is known.
+    Without `has_state`, the account cannot read `receiver_state`, so only the location and the name are known.
     """
 
     location: str
+    name: str
     database_id: str | None = None
     handler: bool = False
     has_state: bool = True
     embedded: bool = False
+    home: str | None = None
+    """The name of the database to which the id belongs. Releases before 0.14.0 have not stored it."""
+
+    @property
+    def is_copy(self) -> bool:
+        return self.home not in {None, self.name}
 
     def matches(self, bound: Binding) -> bool:
+        if self.is_copy:
+            return False
         return self.location == bound.location if self.database_id is None else self.database_id == bound.database_id
 
 
@@ -91,6 +116,9 @@ def find_mismatch(
     if bound is not None and bound.name != name:
         reason = f"the subscription is bound to the receiver {bound.name}, but RECEIVER_NAME is {name}"
         return BindingRefused(reason, REBIND_ADVICE)
+    if database.is_copy:
+        reason = f"the database {database.name} is a copy of {database.home}, to which the receiver {name} is bound"
+        return BindingRefused(reason, _EMBEDDED_COPY_ADVICE if database.embedded else _COPY_ADVICE)
     if bound is not None and not database.matches(bound):
         unknown = "" if database.has_state else ", which cannot identify itself without receiver_state"
         reason = f"the subscription is bound to another database than the one in ORBIT_RECEIVER_DSN{unknown}"
@@ -104,14 +132,15 @@ def find_mismatch(
 
 
 async def identify_database(transaction: Transaction, scope: Mapping[str, str]) -> DatabaseIdentity:
-    ((location,),) = await transaction.fetch(_LOCATION)
+    ((location, name),) = await transaction.fetch(_READ_PLACE)
     if not await state.is_readable(transaction):
-        return DatabaseIdentity(location, has_state=False)
+        return DatabaseIdentity(location, name, has_state=False)
     database_id = await state.read(transaction, scope, state.DATABASE_ID)
     handler = await state.read(transaction, scope, HANDLER_NOTE) == "true"
-    return DatabaseIdentity(
-        location, database_id, handler, embedded=await state.read_embedded_queue(transaction) is not None
-    )
+    embedded = await state.read_embedded_queue(transaction) is not None
+    noted_id, _, home = (await state.read(transaction, scope, _HOME_NOTE) or "").partition(":")
+    is_noted = bool(home) and noted_id == database_id
+    return DatabaseIdentity(location, name, database_id, handler, embedded=embedded, home=home if is_noted else None)
 
 
 async def read_database_identity(lane: Lane | LanePool, settings: Settings) -> DatabaseIdentity:
@@ -149,12 +178,12 @@ async def bind(
     await _require_own_name(lane, settings)
     handler, database_id = settings.handler is not None, database.database_id
     await senders.register(client, lane, settings, partial(_commit_when_unlocked, lane), is_new=database_id is None)
-    if database_id is None or handler != database.handler:
+    if database_id is None or database.home is None or handler != database.handler:
         # A database without an id that matches a binding is a restored early dump, so it gets its old id back.
         proposed = new_id() if bound is None else bound.database_id
         # Record a handler, but never its absence: an instance with a handler can be starting at the same moment, and
         # its record must stay. So False becomes None, which leaves the record alone. Only `rebind` removes it.
-        database_id = await _store_identity(lane, settings, proposed, handler=handler or None)
+        database_id = await _store_identity(lane, settings, database, proposed, handler=handler or None)
     request = _bind_request(settings, database_id, database.location)
     try:
         # Also for an unchanged binding, because Orbit then adds the history of the receiver's closed subscriptions.
@@ -177,12 +206,12 @@ async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> 
         senders.register, client, lane, settings, partial(_commit_when_unlocked, lane), is_new=not database.database_id
     )
     await register()  # without force, because Orbit may still refuse the command
-    database_id = database.database_id or await _store_identity(lane, settings, new_id(), handler=None)
+    database_id = await _store_identity(lane, settings, database, new_id(), handler=None)
     request = _bind_request(settings, database_id, database.location)
     after = await client.rebind_subscription(settings.subscription_id, request)
     # Only record whether there is a handler now that Orbit has not refused. Otherwise, a user whose credential may not
     # rebind could still make the database forget its handler.
-    await _store_identity(lane, settings, database_id, handler=request.handler)
+    await _store_identity(lane, settings, database, database_id, handler=request.handler)
     await register(force=True)
     await _store_names(lane, settings, after)
     return request.binding()
@@ -224,9 +253,16 @@ async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) ->
             )
 
 
-async def _store_identity(lane: Lane, settings: Settings, proposed_id: str, *, handler: bool | None) -> str:
+async def _store_identity(
+    lane: Lane, settings: Settings, database: DatabaseIdentity, proposed_id: str, *, handler: bool | None
+) -> str:
+    """Return the database's id. It is `proposed_id` if the database has none, or only that of its original."""
+
     async def work(transaction: Transaction) -> str:
         stored = await state.setdefault(transaction, settings.scope, state.DATABASE_ID, proposed_id)
+        if database.is_copy and stored == database.database_id:
+            await state.write(transaction, settings.scope, state.DATABASE_ID, stored := proposed_id)
+        await state.write(transaction, settings.scope, _HOME_NOTE, f"{stored}:{database.name}")
         if handler is not None:
             await state.write(transaction, settings.scope, HANDLER_NOTE, "true" if handler else "false")
         return stored
