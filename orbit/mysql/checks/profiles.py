@@ -39,6 +39,16 @@ class Rule:
     only_platform: bool = False
 
 
+LOG_FILTER: Final = Rule(
+    "binlog_filter",
+    "one that logs this database",
+    _SEEN_EARLY,
+    "remove binlog-ignore-db, or add the database to binlog-do-db, in the options file of the server, and restart it",
+    may_be_absent=True,
+    harmless_if="SHOW BINARY LOG STATUS lists no filter that excludes the database",
+)
+"""No server has this variable, and only an administrator can see the filters. `server.check_logged` tests for them."""
+
 _MYSQL: Final = (
     Rule("innodb_flush_log_at_trx_commit", "1", _LOST),
     # Without a synced binary log, InnoDB shows a transaction first and writes its own log afterwards.
@@ -48,6 +58,7 @@ _MYSQL: Final = (
     Rule(
         "sql_log_bin", "ON", _SEEN_EARLY, "something turns it off for this account, such as init_connect; remove that"
     ),
+    LOG_FILTER,
     # The variables of a plugin only exist while it is loaded. This one has two names.
     Rule("rpl_semi_sync_source_wait_point", "AFTER_SYNC", _SEEN_EARLY, may_be_absent=True),
     Rule("rpl_semi_sync_master_wait_point", "AFTER_SYNC", _SEEN_EARLY, may_be_absent=True),
@@ -147,7 +158,8 @@ PROFILES: Final = (
         "Aurora",
         "^aurora_version=",
         # Aurora has no files to flush. Its manual lists this parameter among those that do not apply.
-        tuple(rule for rule in _MYSQL if rule.variable != "innodb_flush_method"),
+        # Its binary log is its own work too, so the test for a filter would prove nothing.
+        tuple(rule for rule in _MYSQL if rule.variable not in {"innodb_flush_method", LOG_FILTER.variable}),
         to_set="set {name} to {value} in Aurora's DB cluster parameter group",
         switches={
             "log_bin": "set binlog_format to ROW in Aurora's DB cluster parameter group, and reboot the writer",

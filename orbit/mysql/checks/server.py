@@ -5,11 +5,20 @@ from __future__ import annotations
 import logging
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.checks.profiles import IDENTIFYING, OCEANBASE, OLDEST_MYSQL, PROFILES, Profile, Rule, profile_of
+from orbit.mysql.checks.profiles import (
+    IDENTIFYING,
+    LOG_FILTER,
+    OCEANBASE,
+    OLDEST_MYSQL,
+    PROFILES,
+    Profile,
+    Rule,
+    profile_of,
+)
 from orbit.mysql.connection.session import READ_VERSION
 from orbit.mysql.statement import Statement
 
@@ -67,6 +76,7 @@ _FACTS: Final = (
     Statement("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'"),
     Statement("SHOW SESSION VARIABLES WHERE Variable_name IN ('sql_log_bin', 'wsrep_on')"),
 )
+_PREPARES: Final = Statement("SHOW SESSION STATUS LIKE 'Handler_prepare'")
 _PARAMETER: Final = Statement("SHOW PARAMETERS LIKE %s", ("name",))
 # This changes nothing, but fails like GET_LOCK through a proxy that cannot keep a named lock.
 _TRY_NAMED_LOCKS: Final = Statement("DO RELEASE_LOCK('orbit-never-taken')")
@@ -100,10 +110,33 @@ async def check_settings(transaction: Transaction, requirements: Requirements) -
     return waive(judge(facts, requirements), os.environ.get(WAIVE_VARIABLE, ""))
 
 
+async def check_logged(transaction: Transaction, change_row: Callable[[], Awaitable[object]]) -> list[Problem]:
+    """Return a problem if a filter keeps the database out of the binary log. Raises StatementFailed.
+
+    MySQL only prepares a change if both InnoDB and the binary log take part in it. It counts that for each statement,
+    so the transaction may be rolled back. It must have written before, or a proxy could still change its session.
+    """
+    if transaction.is_oceanbase:
+        return []
+    before = await transaction.fetch(_PREPARES)
+    await change_row()
+    if await transaction.fetch(_PREPARES) != before or LOG_FILTER.variable in _split(
+        os.environ.get(WAIVE_VARIABLE, "")
+    ):
+        return []
+    facts = await read_facts(transaction)
+    profile = profile_of(facts)
+    # `check_settings` reports a binary log that is off altogether.
+    if LOG_FILTER not in profile.rules or "OFF" in {facts.get("log_bin"), facts.get("sql_log_bin")}:
+        return []
+    found = "one that excludes this database"
+    return [Problem(LOG_FILTER.variable, found, LOG_FILTER.needed, LOG_FILTER.reason, _advice(profile, LOG_FILTER))]
+
+
 def waive(problems: Sequence[Problem], names: str) -> list[Problem]:
     """Return the problems without the named ones, with a warning for each name. A wrong name is a problem itself."""
     left = list(problems)
-    for name in names.lower().replace(",", " ").split():
+    for name in _split(names):
         if name in _WAIVABLE:
             rule = _RULES[name]
             _log.warning("%s: %s is not checked; unless %s, %s", WAIVE_VARIABLE, name, rule.harmless_if, rule.reason)
@@ -111,6 +144,10 @@ def waive(problems: Sequence[Problem], names: str) -> list[Problem]:
         else:
             left.append(Problem(WAIVE_VARIABLE, name, " or ".join(_WAIVABLE), advice="remove this name"))
     return left
+
+
+def _split(names: str) -> list[str]:
+    return names.lower().replace(",", " ").split()
 
 
 def explain(problems: Iterable[Problem]) -> str:

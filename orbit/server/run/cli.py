@@ -32,7 +32,7 @@ from orbit.server.run.command import FAILURE, USAGE, database, fail
 from orbit.server.run.lease import LENGTH, SEPARATE, VARIABLE
 from orbit.server.run.monitor import monitored
 from orbit.server.run.serve import GRACE_S, Server, listener, server
-from orbit.server.run.startup import UnfitServer, check_server
+from orbit.server.run.startup import UnfitServer, check_binary_log, check_server
 from orbit.server.wake import Wake
 from orbit.server.web.pages import views
 from orbit.terminal.durations import in_words
@@ -174,7 +174,7 @@ async def _serve(dsn: DSN, listen: Address, watched: Watched, lanes: int, limits
     try:
         with shutdown_signals(STOP_S, _late) as shutdown:
             try:
-                if not await shutdown.unless(_check(pool)):
+                if not await shutdown.unless(_check(pool, dsn)):
                     return 0
             except (UnfitServer, UnknownSchema, DatabaseError) as error:
                 _fail(str(error))
@@ -196,9 +196,10 @@ def _fail(reason: str) -> Never:
     fail(reason, FAILURE)
 
 
-async def _check(pool: LanePool) -> None:
+async def _check(pool: LanePool, dsn: DSN) -> None:
     await check_server(pool)
     await check_schema(pool)
+    await check_binary_log(dsn)
 
 
 async def _run(platform: Platform, listening: socket.socket, watched: Watched, shutdown: Shutdown) -> int:

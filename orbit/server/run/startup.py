@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
-from orbit.mysql.checks.server import Requirements, check_settings, explain
+from orbit.mysql.checks.server import Requirements, check_logged, check_settings, explain
+from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
+from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
+from orbit.server.records import operations
 from orbit.server.records.migrate import check_schema
 from orbit.server.run.fence import refuse_load, wait_for_load
 from orbit.server.services import embedded
@@ -14,6 +18,7 @@ from orbit.server.services import embedded
 if TYPE_CHECKING:
     from orbit.mysql.checks.server import Problem
     from orbit.mysql.dsn import DSN
+    from orbit.mysql.transaction import Transaction
 
 
 class UnfitServer(Exception):
@@ -36,6 +41,26 @@ async def check_server_of(dsn: DSN) -> None:
     """Call `check_server` with a new connection."""
     async with LanePool(dsn, 1, name="check") as pool:
         await check_server(pool)
+
+
+async def check_binary_log(dsn: DSN) -> None:
+    """Like `check_server`, for a binary log that excludes the database. This needs Orbit's tables, but changes nothing.
+
+    An embedded Orbit leaves this check to the receiver, whose database it shares.
+    """
+
+    async def work(transaction: Transaction) -> list[Problem]:
+        await _insert_fake_receipt(transaction)
+        return await check_logged(transaction, partial(_insert_fake_receipt, transaction))
+
+    async with Lane(dsn, name="check") as lane:  # a pool's `read` cannot write
+        if problems := await lane.read(work, budget_s=Limits().transaction_s):
+            raise UnfitServer(problems)
+
+
+async def _insert_fake_receipt(transaction: Transaction) -> None:
+    ids = dict.fromkeys(("namespace_id", "application_id", "operation_key", "resource_id"), new_id())
+    await transaction.execute(operations.INSERT.of([ids | {"kind": "rehearsal", "content_sha256": "0" * 64}]))
 
 
 async def check_embedded(pool: LanePool, *, waits: bool = False) -> str:

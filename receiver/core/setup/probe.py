@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.error_numbers import DUPLICATE_KEY
+from orbit.mysql.checks.server import check_logged
 from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, Kind, NotCommitted, Stage
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id
@@ -95,7 +96,7 @@ class Probe:
         """Store fake events as real ones are (a new one, a stale one, a batch), and roll back. No handler is called.
 
         Raises NotCommitted if an event could not be stored, for example without a connection, a table or a privilege.
-        Safe to cancel.
+        Raises DatabaseRefused if the binary log would leave it out. Safe to cancel.
         """
         task_id = _fake_id()
         ids_and_versions = ((task_id, 2), (task_id, 1), (_fake_id(), 1), (_fake_id(), 1))
@@ -108,7 +109,9 @@ class Probe:
             # With `compare`, the store first reads the task's stored version, which it must for a stale event.
             await self.store.write([new], None, transaction, compare=False)
             await self.store.write([stale], None, transaction, compare=True)
-            await self.store.write(batch, None, transaction, compare=False)
+            write_batch = partial(self.store.write, batch, None, transaction, compare=False)
+            if problems := await check_logged(transaction, write_batch):
+                raise DatabaseRefused(problems)
             # Not `fetch_last`, because on OceanBase the store's last checks follow with queries of their own.
             await transaction.fetch(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
 
