@@ -142,14 +142,27 @@ def check_patches() -> None:
 
 
 def require_write_guards() -> None:
-    """Raise StartRefused if a patch misses that guards a handler's writes."""
+    """Raise StartRefused if a patch that guards a handler's writes misses, or cannot be checked."""
     for patch in PATCHES:
-        if patch.guards_writes and _misses(patch):
+        if not (patch.guards_writes and _is_needed(patch)):
+            continue
+        try:
+            is_found = patch.is_found(patch.target)
+        except Exception as error:  # noqa: BLE001 - a custom loader can raise anything
+            raise StartRefused(
+                f"the code of {patch.target} cannot be read ({class_name(error)}), and without that name"
+                f" {patch.effect}; install the library as ordinary .py or .pyc files"
+            ) from None
+        if not is_found:
             raise StartRefused(f"a library lacks {patch.target}, so {patch.effect}; {_ADVICE}")
 
 
+def _is_needed(patch: Patch) -> bool:
+    return patch.owner.partition(":")[0] in sys.modules and _exists(patch.owner)
+
+
 def _misses(patch: Patch) -> bool:
-    if patch.owner.partition(":")[0] not in sys.modules or not _exists(patch.owner):
+    if not _is_needed(patch):
         return False
     try:
         return not patch.is_found(patch.target)

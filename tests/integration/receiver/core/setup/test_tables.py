@@ -1,6 +1,8 @@
 """The check of the tables and of the node with which every command starts, and the mode with only two tables."""
 
 import signal
+from importlib import import_module
+from importlib.util import spec_from_file_location
 
 import pytest
 
@@ -109,6 +111,14 @@ async def test_a_handler_does_not_start_without_a_patch_that_guards_its_writes(v
     async with Receiver(variables=variables) as started:
         assert started.running
     with pytest.raises(StartRefused, match="missing await"):
+        async with Receiver(variables=variables | HANDLER):
+            pass
+
+
+async def test_a_handler_does_not_start_if_such_a_patch_cannot_be_checked(variables, monkeypatch, tmp_path):
+    module = import_module("sqlalchemy.orm.session")
+    monkeypatch.setattr(module, "__spec__", spec_from_file_location(module.__name__, tmp_path / "gone.py"))
+    with pytest.raises(StartRefused, match="cannot be read"):
         async with Receiver(variables=variables | HANDLER):
             pass
 
