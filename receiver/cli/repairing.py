@@ -27,6 +27,9 @@ def bind() -> None:
 
     For a new name, set RECEIVER_NAME to it, and ORBIT_SUBSCRIPTION_ID to the old name's subscription.
 
+    A copy of the database under another name needs this too. It then takes the original's place, so never run it on a
+    staging copy that has production's credentials for Orbit.
+
     It also lets a receiver of another Orbit application submit the outbox's tasks.
     """
 

@@ -112,6 +112,7 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
                 await restored.sql(f"INSERT INTO {table} VALUES ({', '.join(['%s'] * len(row))})", *row.values())
         elsewhere = variables | {"ORBIT_RECEIVER_DSN": restored.dsns.run.render(), "RECEIVER_AUTO_REPLAY": "0"}
         assert (await ran.one("verify", variables=elsewhere))[:2] == (0, "")
+        assert (await ran.one("bind", variables=elsewhere)).code == 0
         async with Receiver(variables=elsewhere):
             await until_deliveries(
                 platform_dsn, subscription_id, lambda rows: {row["state"] for row in rows} == {"ACKED"}

@@ -78,16 +78,13 @@ async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_
 
 
 @pytest.mark.long
-async def test_dumps_need_no_command_and_do_not_forget_the_handler(variables, receiver, staging):
+async def test_dumps_need_no_command_and_do_not_forget_the_handler(variables, receiver):
     await start(variables)
     await start(variables | HANDLER)
     await receiver.sql("DELETE FROM receiver_state")
     with pytest.raises(BindingRefused, match="RECEIVER_HANDLER"):
         await start(variables)
     await start(variables | HANDLER)
-    for row in await receiver.sql("SELECT * FROM receiver_state"):
-        await admin.sql(staging.admin, "INSERT INTO receiver_state VALUES (%s, %s, %s, %s, %s)", *row.values())
-    await start(variables | HANDLER, dsn=staging.run.render())
 
 
 async def test_one_command_changes_the_binding(ran, variables, staging):
