@@ -55,6 +55,7 @@ SEPARATE_ORBIT_VARIABLES: Final = (
 )
 """The variables that only a separate Orbit needs."""
 CONNECTIONS_VARIABLE: Final = "RECEIVER_MAX_CONNECTIONS"
+SAME_HANDLER_VARIABLE: Final = "RECEIVER_ACCEPT_SAME_HANDLER"
 EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
 """An internal marker, not a user's setting. `receiver.embedded.access` adds it when Orbit is embedded."""
 
@@ -109,6 +110,8 @@ class ConsumeSettings(Settings):
     handler: OnResult | None = None
     handler_name: str = ""
     """`package.module:name` of the handler, or UNNAMED_HANDLER. It is empty without a handler."""
+    accepts_same_handler: bool = False
+    """Whether another name on this queue and database is meant to have the handler too."""
     auto_replay: bool | None = None
     """RECEIVER_AUTO_REPLAY, or None if it is not set."""
     batch_size: int | None = None
@@ -216,6 +219,7 @@ def load_consume_settings(variables: Mapping[str, str]) -> ConsumeSettings:
         subscription_id=_load_subscription_id(variables),
         handler=(handler := _load_handler(variables)),
         handler_name=_find_handler_name(handler, variables),
+        accepts_same_handler=_load_accepts_same_handler(variables),
         auto_replay=_load_auto_replay(variables),
         batch_size=load_batch_size(variables),
         mistakes=load_mistakes(variables),
@@ -257,6 +261,7 @@ def settings_from_arguments(
         return ConsumeSettings(
             handler=handler,
             handler_name=_find_handler_name(handler, variables),
+            accepts_same_handler=_load_accepts_same_handler(variables),
             auto_replay=_load_auto_replay(variables),
             batch_size=load_batch_size(variables),
             mistakes=load_mistakes(variables),
@@ -312,6 +317,7 @@ def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
     other_loaders = (
         _load_consumer_name,
         _load_handler,
+        _load_accepts_same_handler,
         wants_details,
         _load_auto_replay,
         load_batch_size,
@@ -335,6 +341,7 @@ def check_optional_settings(variables: Mapping[str, str]) -> None:
     for loader in (
         _load_consumer_name,
         _load_subscription_id,
+        _load_accepts_same_handler,
         wants_details,
         _load_auto_replay,
         load_batch_size,
@@ -397,6 +404,10 @@ def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -
         if name and is_handler_named(handler, name):
             return name
     return UNNAMED_HANDLER
+
+
+def _load_accepts_same_handler(variables: Mapping[str, str]) -> bool:
+    return bool(_load_flag(variables, SAME_HANDLER_VARIABLE))
 
 
 def _load_auto_replay(variables: Mapping[str, str]) -> bool | None:

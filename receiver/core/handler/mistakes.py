@@ -29,7 +29,7 @@ class MistakeKind(StrEnum):
     UNWRITTEN_CHANGE = "unwritten_change"  # only stored by releases before 0.14.0; it now fails the event
     LATE_WRITE = "late_write"
     LATE_TASK = "late_task"
-    SAME_HANDLER = "same_handler"
+    SAME_HANDLER = "same_handler"  # only stored by releases before 0.14.0; the start is now refused
     LEFT_OUT = "left_out"  # the receiver has run without the handler
 
 

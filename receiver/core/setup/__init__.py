@@ -4,7 +4,8 @@ install        creates the tables
 subscribe      creates the receiver's subscription in Orbit, and finds it again
 binding        ties the subscription to one receiver name and one database
 names          remembers the receiver's earlier names
-last_handler   remembers its handler, to find one that runs under two names or was left out
+last_handler   remembers the handler of its last start
+same_handler   finds another receiver name that has the same handler
 senders        decides which receivers may submit the outbox's tasks
 tables         checks the tables' version and the account's privileges, at the start of every command
 node           checks the version of Orbit's node

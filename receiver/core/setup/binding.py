@@ -30,12 +30,13 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
-from receiver.core.records import state
+from receiver.core.records import state, unhandled
 from receiver.core.records.access import retry_transient
-from receiver.core.setup import names, senders
+from receiver.core.settings import SAME_HANDLER_VARIABLE
+from receiver.core.setup import names, same_handler, senders
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -58,6 +59,11 @@ _COPY_ADVICE: Final = (
 _EMBEDDED_COPY_ADVICE: Final = (
     "correct ORBIT_RECEIVER_DSN. To work on the copy, which also runs the tasks that were waiting in the original, run:"
     " receiver bind"
+)
+_SAME_HANDLER_ADVICE: Final = (
+    "instances of one receiver need the same RECEIVER_NAME, and a receiver for another purpose needs its own handler."
+    " To rename a receiver, see `receiver bind --help`. Retire a name that you do not need with `orbit sub list` and"
+    f" `orbit sub close SUBSCRIPTION_ID`. If both names are meant to have the handler, set {SAME_HANDLER_VARIABLE}=1"
 )
 _HOME_NOTE: Final = "database_name"
 """Its value is `ID:NAME`. It says nothing about another id, as after somebody has deleted the id of a copy."""
@@ -155,11 +161,13 @@ async def check_binding(
 
     Without `client`, only the database is asked. Also raises OrbitError and NotCommitted.
     """
-    bound = None if client is None else _binding_of(await client.get_subscription(settings.subscription_id))
+    subscription = None if client is None else await client.get_subscription(settings.subscription_id)
     database = await read_database_identity(lane, settings)
-    _require_match(bound, database, settings)
+    _require_match(None if subscription is None else _binding_of(subscription), database, settings)
     if not settings.inbox_only:
         await _require_own_name(lane, settings)
+        if client is not None:
+            await _require_own_handler(client, lane, settings, subscription)
     return database
 
 
@@ -176,6 +184,7 @@ async def bind(
     if settings.inbox_only:
         return bound
     await _require_own_name(lane, settings)
+    await _require_own_handler(client, lane, settings, subscription)  # now, so that a refused name leaves no trace
     handler, database_id = settings.handler is not None, database.database_id
     await senders.register(client, lane, settings, partial(_commit_when_unlocked, lane), is_new=database_id is None)
     if database_id is None or database.home is None or handler != database.handler:
@@ -195,6 +204,7 @@ async def bind(
     # Orbit answers with the binding that it now has, which is another receiver's if that was quicker.
     _require_match(_binding_of(after), database._replace(database_id=database_id), settings)
     await _store_names(lane, settings, after)
+    await _note_period(lane, settings)
     return request.binding()
 
 
@@ -214,7 +224,56 @@ async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> 
     await _store_identity(lane, settings, database, database_id, handler=request.handler)
     await register(force=True)
     await _store_names(lane, settings, after)
+    await _note_period(lane, settings)
     return request.binding()
+
+
+async def claim_handler(
+    client: OrbitClient, lane: Lane, settings: ConsumeSettings, earlier_names: Sequence[str]
+) -> None:
+    """Record that this name has its handler. Of two names that do so at once, the second gets BindingRefused.
+
+    Also raises OrbitError and DatabaseError.
+    """
+    renamed = await _read_renamed(lane, settings)
+
+    async def work(transaction: Transaction) -> None:
+        await same_handler.lock(transaction, settings)
+        # Orbit is asked under the lock. So a name that is reopened meanwhile is either seen, or finds its note.
+        claim = await same_handler.examine(transaction, client, settings, earlier_names=earlier_names, renamed=renamed)
+        _require_no_rival(claim, settings)
+        if not claim.is_recorded:
+            await same_handler.record(transaction, settings, claim)
+
+    await _commit_when_unlocked(lane, work)
+
+
+async def _require_own_handler(
+    client: OrbitClient, lane: Lane | LanePool, settings: ConsumeSettings, subscription: Subscription | None
+) -> None:
+    """Raise BindingRefused if `claim_handler` would. Changes nothing."""
+    if settings.handler is None:
+        return
+    earlier_names = (await names.read_names(lane, settings.scope, subscription)).others
+    renamed = await _read_renamed(lane, settings)
+    examine = partial(
+        same_handler.examine, client=client, settings=settings, earlier_names=earlier_names, renamed=renamed
+    )
+    _require_no_rival(await lane.read(examine, budget_s=state.CALL_TIMEOUT_S), settings)
+
+
+def _require_no_rival(claim: same_handler.Claim, settings: ConsumeSettings) -> None:
+    if claim.rivals and not settings.accepts_same_handler:
+        raise BindingRefused(
+            f"the receiver {claim.rivals[0]} has the same handler, queue and database as {settings.consumer_name}. Each"
+            " name gets every result, so your rows would be written twice",
+            _SAME_HANDLER_ADVICE,
+        )
+
+
+async def _read_renamed(lane: Lane | LanePool, settings: Settings) -> set[str]:
+    recorded = await names.read_recorded_names(lane, settings.scope["queue_id"])
+    return {name for receiver in recorded.values() for name in receiver.others}
 
 
 async def _store_names(lane: Lane, settings: ConsumeSettings, subscription: Subscription) -> None:
@@ -233,6 +292,20 @@ async def _store_names(lane: Lane, settings: ConsumeSettings, subscription: Subs
             await _commit(lane, work)
     if all_names.others:
         await _commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names))
+
+
+async def _note_period(lane: Lane, settings: ConsumeSettings) -> None:
+    """Begin or end the time in which results are stored without a handler. Call this after `_store_identity`."""
+    scope, has_handler = settings.scope, settings.handler is not None
+
+    async def work(transaction: Transaction) -> None:
+        # An instance with a handler can have started since the check. This one will then store nothing.
+        if has_handler or await state.setdefault(transaction, scope, HANDLER_NOTE, "") != "true":
+            await unhandled.note_binding(transaction, scope, has_handler=has_handler)
+
+    is_noted = partial(unhandled.is_noted, scope=scope, has_handler=has_handler)
+    if not await lane.read(is_noted, budget_s=state.CALL_TIMEOUT_S):
+        await _commit_when_unlocked(lane, work)
 
 
 async def _commit(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:

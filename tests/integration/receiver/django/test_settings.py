@@ -32,6 +32,7 @@ PROVED |= {"RECEIVER_WAIT"}  # by test_first_start.py
 REFUSED = [
     ("RECEIVER_MAX_CONNECTIONS", 1, "work", "from 2 to 1000"),
     ("RECEIVER_ACCEPT_OUTSIDE_WRITES", 2, "work", "0 or 1"),
+    ("RECEIVER_ACCEPT_SAME_HANDLER", 2, "work", "0 or 1"),
     ("RECEIVER_BATCH_SIZE", 0, "work", "whole number from 1"),
     ("RECEIVER_AUTO_REPLAY", 2, "work", "0 or 1"),
     ("RECEIVER_MESSAGE_RETENTION", timedelta(hours=1), "work", "between 1d"),

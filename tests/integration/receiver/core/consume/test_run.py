@@ -112,13 +112,6 @@ async def test_an_account_with_few_connections_is_a_warning(variables, receiver)
     assert "this process can use up the connections of its account" in await start_log(variables)
 
 
-async def test_a_second_name_with_the_same_handler_is_reported(variables, api):
-    variables["RECEIVER_HANDLER"] = HANDLER
-    assert "handler mistake" not in await start_log(variables)
-    log = await start_log(variables | {"RECEIVER_NAME": "second", "ORBIT_SUBSCRIPTION_ID": await subscribe(api)})
-    assert "also uses your handler" in log["handler mistake"]["reason"]
-
-
 @pytest.mark.with_features
 async def test_the_outbox_is_left_to_the_first_application(
     variables, receiver, node, credentials, platform_dsn, tmp_path
