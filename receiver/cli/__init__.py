@@ -8,7 +8,8 @@ sections             lists the commands under headings in the help
 options              the options that several commands have
 running              init, migrate, make-key, demo, consume, work and dashboard
 reading              doctor, status, tasks, show, tail and verify
-repairing            bind, dismiss, prune, rebuild-view, replay and reprocess
+repairing            bind, dismiss, prune, rebuild-view and replay
+reprocessing         reprocess
 outbox, quarantine   the subcommands of these two groups
 
 Data goes to stdout, logs and errors to stderr.
@@ -24,7 +25,7 @@ import click
 from orbit.runtime.exports import lazy_exports
 from orbit.terminal.app import app_option
 from orbit.terminal.completion import completion
-from receiver.cli import outbox, quarantine, reading, repairing, running
+from receiver.cli import outbox, quarantine, reading, repairing, reprocessing, running
 from receiver.cli.sections import SectionedGroup
 
 __all__ = ["main", "run_consume", "run_demo"]
@@ -42,7 +43,7 @@ __getattr__, __dir__ = lazy_exports(
             quarantine.quarantine,
             outbox.outbox,
             repairing.replay,
-            repairing.reprocess,
+            reprocessing.reprocess,
             repairing.rebuild_view,
             repairing.dismiss,
         ],

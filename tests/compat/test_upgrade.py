@@ -222,7 +222,7 @@ def test_keys_schedules_binding_state_and_quarantine_open_whole(release, site):
     assert (subscription["binding"]["name"], subscription["binding"]["handler"]) == ("subscribed", True)
 
     # The finished run is known, so a function that would fail is not called.
-    assert TODAY.run(environ, *REPROCESS[:-1], "--handler=shop:broken") == site.reprocessed
+    assert TODAY.run(environ, *REPROCESS[:-1], "--handler=shop:broken", "--idempotent") == site.reprocessed
     with TODAY.start(environ | {"RECEIVER_NAME": "another"}, "receiver", "doctor", "--json") as doctor:
         checks = [json.loads(line) for line in doctor.communicate(timeout=90)[0].splitlines()]
     assert [one["check"] for one in checks if one["state"] == "failed"] == ["binding"]

@@ -62,7 +62,7 @@ from receiver.core.records.outbox.advice import outbox_advice
 from receiver.features import as_handler
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
@@ -114,8 +114,19 @@ def load_handler(name: str) -> OnResult:
 class Handler:
     """A user's function or Router, in the form that the inbox calls. See `receiver.core.inbox.calls.Dispatcher`."""
 
-    def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
-        """`reader` becomes `Origin.reader`, and is usually the id of the subscription."""
+    def __init__(
+        self,
+        handler: OnResult,
+        mistakes: Mistakes | None = None,
+        reader: str = "",
+        *,
+        restrict: Callable[[str], None] | None = None,
+    ) -> None:
+        """`reader` becomes `Origin.reader`, and is usually the id of the subscription.
+
+        For `restrict`, see `GuardedConnection`.
+        """
+        self._restrict = restrict
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
@@ -184,7 +195,7 @@ class Handler:
             call.moved = moved
             call.dbapi.on_late = partial(report_late_write, call, function)
             call.dbapi.find_line = partial(find_user_line, call)
-            call.dbapi.undoable = undoable
+            call.dbapi.undoable, call.dbapi.restrict = undoable, self._restrict
             raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break

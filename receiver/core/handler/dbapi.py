@@ -69,6 +69,7 @@ class GuardedConnection(PoolProxiedConnection):
 
     - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
     - `on_late` is called for each statement that comes after `end`, to report that mistake of the handler.
+    - `restrict` gets the `code` of each statement, and can raise NotAllowed for more than the guard does.
     - `find_line` returns the user's line that is sending a statement.
     - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
     - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated.
@@ -82,6 +83,7 @@ class GuardedConnection(PoolProxiedConnection):
         self._pipeline = pipeline
         self._turn = turn
         self.find_line: Callable[[], str] = str
+        self.restrict: Callable[[str], None] | None = None
         self.application = application = pipeline.application
         self.guard = StatementGuard(application.sql_mode)
         self.loop = asyncio.get_running_loop()
@@ -272,6 +274,8 @@ class GuardedConnection(PoolProxiedConnection):
                     statement.is_wait = not turn.has_begun
                 else:
                     statement.effect = effects.effect_of(code)
+                    if self.restrict is not None:
+                        self.restrict(code)
                 statement.turn = turn
                 turn.before(statement.effect)
         return savepoints

@@ -62,6 +62,15 @@ _OWN_QUERY: Final = re.compile(
 )
 
 
+def written_table(code: str) -> str | None:
+    """Return the table that a statement writes, as in `Effect`.
+
+    None is for a query, a write that joins tables, and a name that needs its quotes.
+    """
+    write = _INSERT.match(code) or _UPDATE.match(code) or _DELETE.match(code)
+    return None if write is None or write["table"] == "?" else write["table"].strip("`")
+
+
 def effect_of(code: str) -> Effect:
     """Take a statement that the guard has accepted, in upper case, with its strings and comments masked."""
     if _NO_ROWS.match(code):

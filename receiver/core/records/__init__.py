@@ -23,6 +23,8 @@ state           the receiver's key-value store, `receiver_state`
 locks           the rows in it that calls lock: the turn, and the names of `transaction.lock`
 families        the rows in it that order the results of a task and its manual retries
 unhandled       the rows in it that say which results were stored without a handler
+rebuilds        the value in it that holds receivers back while a table is rebuilt
+user_tables     examines and empties such a table
 server_zone     the query for the server's time zone
 quarantine      the dead-letter table of refused events
 failures        the handler's exception for each of those

@@ -39,10 +39,11 @@ class Account(NamedTuple):
     database: str
     name: str
 
-    def grant(self, privileges: str) -> str:
-        """Return the statement that gives this account the privileges on its whole database."""
+    def grant(self, privileges: str, table: str | None = None) -> str:
+        """Return the statement that gives this account the privileges on a table, or on its whole database."""
         user, _, host = self.name.rpartition("@")
-        return f"GRANT {privileges} ON {_quote(self.database)}.* TO {_quote(user)}@{_quote(host)}"
+        tables = "*" if table is None else _quote(table)
+        return f"GRANT {privileges} ON {_quote(self.database)}.{tables} TO {_quote(user)}@{_quote(host)}"
 
 
 async def read_visible_tables(transaction: Transaction) -> dict[str, VisibleTable]:

@@ -1,9 +1,9 @@
 """Check, on each new connection and in each transaction that stores events, that this receiver may still store them.
 
 While a receiver runs, the DSN can start to point to another database, a backup can be restored, the receiver can be
-renamed or get a handler, and old tasks can be pruned.
+renamed or get a handler, old tasks can be pruned, and a table of the handler can be rebuilt.
 
-An instance or a command that changes the name or the handler, or prunes tasks, first commits a *note* about this, which
+An instance or a command that changes the name or the handler, prunes tasks or rebuilds, first commits a *note*, which
 is a named value in `receiver_state`. A storing transaction reads the notes after it has written the inbox and the
 views, and before it calls the handler. So it sees every note that is older than its events' delivery, and the note of
 any pruning that has made room for its rows. A receiver with a name from a later note waits for the locks on those
@@ -23,7 +23,8 @@ import msgspec
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.core.inbox.outcome import InvalidEvent
-from receiver.core.records import state
+from receiver.core.records import state, unhandled
+from receiver.core.records.rebuilds import HOLD_NOTE, parse_hold
 from receiver.core.records.state import SHARED_OWNER
 from receiver.core.setup import names
 from receiver.core.setup.binding import HANDLER_NOTE, identify_database
@@ -143,7 +144,7 @@ class Admission:
         return {event_id: InvalidEvent(_PRUNED_REASON) for event_id in too_old - self._requested}
 
     async def check_notes(self, transaction: Transaction) -> None:
-        """Raise Refusal if the subscription was bound to another name, or only another instance has a handler."""
+        """Raise Refusal after a rename, during a rebuild, or if only another instance has a handler."""
         self._judge_notes(await transaction.together(*self._queries_for_notes()))
 
     @property
@@ -154,7 +155,7 @@ class Admission:
         parameters = {
             "owners": [self._settings.consumer_name, SHARED_OWNER, *self.earlier_names],
             "queue_id": self._settings.scope["queue_id"],
-            "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, self._names_note],
+            "names": [HANDLER_NOTE, HOLD_NOTE, unhandled.SINCE_NOTE, state.TASKS_PRUNED_UNTIL, self._names_note],
         }
         return [(state.OF_OWNERS, parameters)] if self._reads_notes else []
 
@@ -165,6 +166,9 @@ class Admission:
         notes = {(owner, note): value for owner, note, value in rows}
         if settings.handler is None and notes.get((name, HANDLER_NOTE)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
+        if settings.handler is not None and notes.get((name, unhandled.SINCE_NOTE)):
+            # `receiver replay --unhandled` would pass these results to the handler again.
+            raise Refusal("the receiver was last bound without a handler: restart it, or run `receiver bind`")
         if text := notes.get((SHARED_OWNER, self._names_note)):
             # An earlier name that this process does not know shows a rename since its start, even if the name was then
             # changed back. The store would not look under that name for events that the handler has already had.
@@ -172,5 +176,7 @@ class Admission:
             knows_all_earlier_names = set(recorded_names.others) <= set(self.earlier_names)
             if recorded_names.current != name or not knows_all_earlier_names:
                 raise Refusal("the subscription was bound to another name meanwhile: restart the receiver")
+        if holds := [value for _, note, value in rows if note == HOLD_NOTE and value]:
+            raise Refusal(parse_hold(holds[0]).reason)
         pruned = (parse_time(value, note) for _, note, value in rows if note == state.TASKS_PRUNED_UNTIL)
         return max(pruned, default=None)

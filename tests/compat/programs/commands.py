@@ -291,8 +291,9 @@ def receiver(sh):
     sh("receiver rebuild-view")
     sh("receiver replay --missing --dry-run")
     sh("receiver replay --all")
-    sh("receiver reprocess --run again --handler shop:nothing")
-    sh("receiver reprocess --run broken --handler shop:absent")
+    sh.values["mode"] = "--idempotent" if sh.has("receiver reprocess --idempotent") else ""  # the upgrade's step
+    sh("receiver reprocess --run again --handler shop:nothing $mode")
+    sh("receiver reprocess --run broken --handler shop:absent $mode")
     sh("receiver bind")
     sh("orbit sub show $consumed")
     sh("orbit sub deliveries $consumed --state acked")

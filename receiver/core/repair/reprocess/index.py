@@ -4,9 +4,9 @@ All events about one *subject* are processed together. An event's subject is its
 shares with its manual retries. If the event has no key, its subject is the task itself. MySQL's table has no index for
 this, so one is built in a temporary SQLite file, which needs little memory.
 
-An event is *due* if it was stored before the run began. Subjects are processed in the order in which their last due
-events were stored. A subject's *turn* is the text by which it sorts in this order. An event that a receiver stores
-during the run is added as not due, so that its subject is processed with its newest result.
+An event is *due* if it was stored before the run began, and the run's options choose it. Subjects are processed in the
+order in which their last due events were stored. A subject's *turn* is the text by which it sorts in this order. The
+other events, also those that a receiver stores during the run, are added so that a subject ends with its newest result.
 """
 
 from __future__ import annotations

@@ -73,7 +73,8 @@ def test_a_result_that_was_not_acknowledged_at_a_new_name_is_not_handled_again(s
     shop.ours.sql("DELETE FROM results")
     for name in "bc":  # a run covers the earlier names, and stays finished under a later one
         shop.rename(name)
-        assert shop.run(f"reprocess --run all --handler {shop.variables['RECEIVER_HANDLER']}").exit_code == 0
+        command = f"reprocess --run all --handler {shop.variables['RECEIVER_HANDLER']} --idempotent"
+        assert shop.run(command).exit_code == 0
         assert shop.rows() == dict.fromkeys(keys, 1)
 
 

@@ -17,7 +17,7 @@ from tests.support.receiver.handlers.reprocess_handlers import buggy, fixed, loc
 from tests.support.wire.events import QUEUE
 from toxiproxy import CutBeforeCommit, DropCommitOk, MySQLProxy
 
-RUN = "reprocess --run fix --handler tests.support.receiver.handlers.reprocess_handlers:"
+RUN = "reprocess --idempotent --run fix --handler tests.support.receiver.handlers.reprocess_handlers:"
 
 
 @pytest.fixture
@@ -26,9 +26,9 @@ async def store(receiver):
     await receiver.sql("CREATE TABLE calls (id SERIAL, event_id CHAR(32))")
     lane = receiver.lane()
 
-    async def store(result, handler=buggy, **members):
+    async def store(result, function=buggy, **members):
         event = make_event(result, queue_id=QUEUE, **members)
-        await UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler)).apply(event)
+        await UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(function)).apply(event)
         return event
 
     return store
@@ -67,7 +67,7 @@ async def test_a_fixed_handler_repairs_what_its_bug_wrote(ran, receiver, store):
     stored = await receiver.inbox(), await receiver.views()
 
     variables = variables_without_orbit(receiver.dsns.run)
-    commands = [RUN + name for name in ("absent", "fixed --run ?", "failing", "counted", "counted")]
+    commands = [RUN + name for name in ("absent", "fixed --run ?", "failing --run failed", "counted", "counted")]
     absent, unnamed, failed, done, again = await ran(*commands, variables=variables)
     assert (absent.code, unnamed.code, failed.code, done.code, again.code) == (2, 2, 1, 0, 0)
     assert "--handler" in absent.said[-1]
@@ -167,7 +167,7 @@ async def test_what_a_receiver_writes_during_the_call_stays(ran, receiver, store
         await store(3, fixed, key="later")
         gate.unlink()
         (answer,) = await run
-    assert (answer.code, [line.split()[0] for line in answer.said]) == (0, ["1"] if old.key else [])  # both have had
+    assert (answer.code, answer.said) == (0, [])
     assert await orders(receiver) == {key: new.result, "later": "3"}
     assert await calls(receiver) == ([old.event_id, new.event_id] if old.key else [])
 
@@ -187,3 +187,62 @@ async def test_a_huge_exception_is_printed_without_its_middle(ran, receiver, sto
     answer = await ran.one(*f"{RUN}long_winded".split(), variables=variables)
     assert (answer.code, {"ValueError: first", "last"} <= set(answer.said)) == (1, True)
     assert len(answer.said) < 10_000
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "",
+        *(
+            pytest.param(options, marks=pytest.mark.long)
+            for options in (
+                "--idempotent --rebuild orders",
+                "--rebuild orders --since 1h",
+                "--idempotent --since 1h --until 2h",
+                "--idempotent --abandon",
+            )
+        ),
+    ],
+)
+async def test_nothing_is_written_without_one_clear_mode(ran, receiver, store, options):
+    await store(1)
+    command = f"{RUN}counted".replace("--idempotent", options)
+    (answer,) = await ran(command, variables=variables_without_orbit(receiver.dsns.run))
+    assert (answer.code, await calls(receiver)) == (2, [])
+
+
+async def test_a_choice_takes_its_results_and_the_later_ones_of_their_keys(ran, receiver, store):
+    async def stored_at(day, **members):
+        event = await store(day, **{"handler": "pay"} | members)
+        change = "UPDATE receiver_inbox SET accepted_at = %s WHERE event_id = %s"
+        await receiver.sql(change, f"2020-01-0{day}", event.event_id)
+        return event
+
+    earlier = await stored_at(1, key="a", state="FAILED")
+    chosen = await stored_at(2, key="a", state="FAILED", retry_of=earlier.task_id)
+    later = await stored_at(4, key="a", retry_of=chosen.task_id)
+    await stored_at(2, key="b", handler="ship")
+    await stored_at(3, key="c")
+    variables = variables_without_orbit(receiver.dsns.run)
+    command = f"{RUN}counted --type pay --since 2020-01-02 --until 2020-01-03"
+    before = await receiver.sql("SELECT * FROM receiver_state")
+
+    (counted,) = await ran(f"{command} --dry-run", variables=variables)
+    assert counted[:2] == (0, "would_process=2 stale=0 pruned=0\n")
+    assert (await calls(receiver), await receiver.sql("SELECT * FROM receiver_state")) == ([], before)
+    (done,) = await ran(command, variables=variables)
+    assert done[:2] == (0, "processed=2 stale=0 pruned=0\n")
+    assert await calls(receiver) == [chosen.event_id, later.event_id]
+
+
+async def test_a_run_only_goes_on_with_its_own_options(ran, receiver, store):
+    events = [await store(number, handler="pay") for number in range(2)]
+    await receiver.sql(f"ALTER TABLE calls ADD CONSTRAINT bug CHECK (event_id <> '{events[1].event_id}')")
+    variables = variables_without_orbit(receiver.dsns.run) | {"RECEIVER_BATCH_SIZE": "1"}
+    assert (await ran(f"{RUN}counted --type pay --since 1h", variables=variables))[0].code == 1
+    await receiver.sql("ALTER TABLE calls DROP CONSTRAINT bug")
+
+    for refused in await ran(f"{RUN}counted --since 1h", f"{RUN}fixed --type pay --since 1h", variables=variables):
+        assert (refused.code, await calls(receiver)) == (1, [events[0].event_id])
+    (done,) = await ran(refused.said[-1].rpartition(": receiver ")[2], variables=variables)
+    assert (done.code, await calls(receiver)) == (0, [event.event_id for event in events])

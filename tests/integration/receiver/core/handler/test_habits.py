@@ -490,10 +490,10 @@ async def test_repairs_warn_of_the_wrong_function(variables, ran):
     usual = variables | {"RECEIVER_HANDLER": own}
     async with Receiver(variables=usual):
         pass
-    for answer in await ran("replay --missing", f"reprocess --run a --handler {other}", variables=usual):
+    for answer in await ran("replay --missing", variables=usual):
         assert "warning" not in str(answer.said)
     with_wrong_function = usual | {"RECEIVER_HANDLER": other}
-    for answer in await ran("replay --missing", f"reprocess --run b --handler {own}", variables=with_wrong_function):
+    for answer in await ran("replay --missing", variables=with_wrong_function):
         assert "warning" in str(answer.said)
 
 

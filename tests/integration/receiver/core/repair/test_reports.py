@@ -157,7 +157,7 @@ async def test_no_repair_runs_during_a_restore(shop, failed, fence):
     for command in (
         "quarantine retry --all",
         f"quarantine discard {delivery_id}",
-        f"reprocess --run again --handler {variables['RECEIVER_HANDLER']}",
+        f"reprocess --idempotent --run again --handler {variables['RECEIVER_HANDLER']}",
         "prune --tasks --older-than 1d",
         "dismiss",
     ):

@@ -22,7 +22,7 @@ from tests.support.receiver.fixtures.notes_table import apply, notes
 
 pytestmark = pytest.mark.usefixtures("receiver_dsns")  # a new database for each test, on the server of this file
 
-REPROCESS = f"reprocess --run again --handler {HANDLER['RECEIVER_HANDLER']}"
+REPROCESS = f"reprocess --idempotent --run again --handler {HANDLER['RECEIVER_HANDLER']}"
 LONDON = "GMT0BST,M3.5.0/1,M10.5.0"
 AZORES = "AZOT1AZOST,M3.5.0/0,M10.5.0/1"
 """It equals UTC for seven months, and so on some days and half a year later too."""

@@ -1,0 +1,75 @@
+"""The SQL with which `receiver reprocess --rebuild` examines and empties a table of the application.
+
+information_schema shows a foreign key only to an account with a privilege on the table that has it, and a trigger only
+to one with TRIGGER.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.mysql.statement import Statement
+from receiver.core.records.access import sql
+
+if TYPE_CHECKING:
+    from orbit.mysql.transaction import Transaction
+
+_TABLE: Final = sql(
+    "SELECT TABLE_NAME, TABLE_TYPE, ENGINE FROM information_schema.TABLES"
+    " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = $table"
+)
+_CHILDREN: Final = sql(
+    "SELECT DISTINCT IF(TABLE_SCHEMA = DATABASE(), TABLE_NAME, CONCAT(TABLE_SCHEMA, '.', TABLE_NAME))"
+    " FROM information_schema.KEY_COLUMN_USAGE"
+    " WHERE REFERENCED_TABLE_SCHEMA = DATABASE() AND REFERENCED_TABLE_NAME = $table"
+)
+_TRIGGERS: Final = sql(
+    "SELECT TRIGGER_NAME, ACTION_STATEMENT FROM information_schema.TRIGGERS"
+    " WHERE EVENT_OBJECT_SCHEMA = DATABASE() AND EVENT_OBJECT_TABLE = $table"
+)
+COUNT_EVENTS: Final = sql(
+    "SELECT COUNT(*) FROM receiver_inbox WHERE consumer_name IN ($names) AND queue_id = $queue_id"
+)
+
+
+class UserTable(NamedTuple):
+    """`children` are the tables with a foreign key to it, and `triggers` has each trigger's SQL by its name."""
+
+    name: str
+    is_transactional: bool
+    has_rows: bool
+    children: list[str]
+    triggers: dict[str, str]
+
+
+async def read_table(transaction: Transaction, name: str) -> UserTable | None:
+    """Return None unless the account sees a table with this name. A view is none."""
+    found = await transaction.fetch_one(_TABLE, {"table": name})
+    if found is None or found[1] != "BASE TABLE":
+        return None
+    table = {"table": found[0]}
+    return UserTable(
+        name=found[0],
+        is_transactional=transaction.is_oceanbase or found[2] == "InnoDB",
+        has_rows=await has_rows(transaction, name),
+        children=[child for (child,) in await transaction.fetch(_CHILDREN, table)],
+        triggers=dict(await transaction.fetch(_TRIGGERS, table)),
+    )
+
+
+async def has_rows(transaction: Transaction, name: str) -> bool:
+    return bool(await transaction.fetch(_about(name, "SELECT 1 FROM {} LIMIT 1")))
+
+
+async def delete_all(transaction: Transaction, name: str) -> None:
+    """Unlike TRUNCATE, this can be rolled back, and runs the table's triggers."""
+    await transaction.execute(_about(name, "DELETE FROM {}"))
+
+
+async def delete_none(transaction: Transaction, name: str) -> None:
+    """MySQL checks the privilege all the same."""
+    await transaction.execute(_about(name, "DELETE FROM {} WHERE FALSE"))
+
+
+def _about(name: str, text: str) -> Statement:
+    return Statement(text.format(f"`{name.replace('`', '``').replace('%', '%%')}`"))
