@@ -66,7 +66,7 @@ def test_a_scripted_history_leaves_each_result_once(installation, history, rows)
     [
         ("fail; discard 0", Excuse.GIVEN_UP),
         ("backup; arrive; retention; restore", Excuse.REPORTED_LOST),
-        ("close; arrive; subscribe; dismiss", Excuse.DISMISSED_GAP),
+        ("close; arrive; subscribe; dismiss --gap", Excuse.DISMISSED_GAP),
         ("backup; fail; discard 0; retention; fix; retry 0 --include-discarded; restore", Excuse.RETRY_OF_REMOVED),
         ("backup; fail; discard 0; fix; crash retry 0 --include-discarded; restore", Excuse.RETRY_CRASHED),
         ("stop; backup_orbit; arrive; restore_orbit", Excuse.FORGOTTEN_BY_ORBIT),

@@ -12,6 +12,9 @@ _MOST_ROUNDS = 8
 
 
 def _command_for(problem):
+    # Older code has dealt with the earlier results, which is the case that the advice names this command for.
+    if giving_up := re.search(r"`(receiver dismiss --earlier)`", problem):
+        return giving_up[1]
     # Only the list says what such a cause is. A failing handler has other advice, and is fixed before the end.
     if unknown_cause := re.search(r"`(receiver quarantine list)` has the details\. If they advise", problem):
         return unknown_cause[1]
@@ -27,7 +30,7 @@ class Adviser:
 
     def follow_once(self):
         """Run `status`, and one command that it advises. Return its problems."""
-        status = self._site.run("receiver status")
+        status = self._site.run_plainly("receiver status")
         if status.code == 0:
             return []
         lines = status.output.splitlines()
@@ -57,12 +60,12 @@ class Adviser:
         title = re.sub(r"[\d,]*\d", "N", problems[0].partition(". ")[0])
         yield Failure(f"lasting alarm ({title[:100]})", problems[0])
 
-    def run(self, command, *, was_advised=True):
+    def run(self, command, *, gives_up_gap=False):
         """Run a command, and note if it says that results are lost."""
         process = self._site.run(command)
         self._ledger.observe(self._site)
-        if command == "receiver dismiss" and process.code == 0:
-            self._ledger.note_dismissal(process.output, was_advised=was_advised)
+        if command.startswith("receiver dismiss") and process.code == 0 and not self._site.slip.is_elsewhere:
+            self._ledger.note_dismissal(process.output, gives_up_gap=gives_up_gap)
         return process
 
     def _let_time_pass(self):
@@ -84,7 +87,7 @@ class Adviser:
 
     def _decide_about_refusals(self):
         """The advice is to decide about each. The operator wants a result unless its row is there."""
-        listed = self._site.run("receiver quarantine list --json").output
+        listed = self._site.run_plainly("receiver quarantine list --json").output
         for entry in json_lines(listed):
-            result = self._ledger.results[int(entry["key"])]
+            result = next(result for result in self._ledger.results if result.event_id == entry["event_id"])
             self.run(f"receiver quarantine {'discard' if result.rows else 'retry'} {entry['delivery_id']}")

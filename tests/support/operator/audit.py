@@ -77,12 +77,12 @@ class Auditor:
                 self.failures.append(Failure("the advised redelivery leaves results out", detail))
 
     def _is_delivering(self):
-        is_delivering = self._site.is_receiving and self._site.is_enabled
+        is_delivering = self._site.is_receiving and self._site.is_enabled and not self._site.is_holding_back
         self._counts.doubted[Doubt.NOT_RECEIVING] += not is_delivering
         return is_delivering
 
     def _read_status(self):
-        output = self._site.run("receiver status --json").output
+        output = self._site.run_plainly("receiver status --json").output
         reports = [report for report in json_lines(output) if "failing" in report]
         assert reports, f"`status` has no counts: {output}"
         return reports[0]

@@ -77,7 +77,7 @@ class Counts:
 
     def observe(self, site):
         """Note the handler's new calls, and the rows."""
-        has_died = site.switch("crash").exists()
+        has_died = site.may_have_died
         for number, cause, is_receiver in site.read_calls()[len(self.calls) :]:
             self.calls.append(number)
             if cause is not None:

@@ -1,4 +1,4 @@
-"""The two databases of a history. A backup is a copy of all rows, because mysqldump and CREATE TABLE are slow."""
+"""The databases of a history. A backup is a copy of all rows, because mysqldump and CREATE TABLE are slow."""
 
 import re
 from contextlib import contextmanager
@@ -96,13 +96,19 @@ class Database:
 class Databases(NamedTuple):
     orbit: Database
     receiver: Database
+    other: Database
+    """Another receiver's, whose settings an operator may use by mistake."""
 
 
 @contextmanager
 def open_databases(mysql):
-    """Two empty databases, which are dropped at the end."""
-    with _open_database(mysql, "platform") as orbit, _open_database(mysql, "receiver") as receiver:
-        yield Databases(orbit, receiver)
+    """Empty databases, which are dropped at the end."""
+    with (
+        _open_database(mysql, "platform") as orbit,
+        _open_database(mysql, "receiver") as receiver,
+        _open_database(mysql, "other") as other,
+    ):
+        yield Databases(orbit, receiver, other)
 
 
 @contextmanager

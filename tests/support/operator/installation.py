@@ -45,23 +45,29 @@ class Installation:
         except queue.Empty:
             with self._lock:
                 databases = self._stack.enter_context(open_databases(self._mysql))
-        for database, backup in zip(databases, self._backups[version], strict=True):
-            database.reset(backup)
+        orbit_backup, receiver_backup, _ = self._backups[version]
+        databases.orbit.reset(orbit_backup)
+        databases.receiver.reset(receiver_backup)
         yield databases
         self._unused.put(databases)
 
+    def empty_tables(self, version):
+        """Return a backup of another installation, which has not been used yet."""
+        return self._backups[version][-1]
+
     def _install(self, databases, version):
-        dsns = {"ORBIT_MYSQL_DSN": databases.orbit.dsn.render(), "ORBIT_RECEIVER_DSN": databases.receiver.dsn.render()}
+        dsns = {"ORBIT_MYSQL_DSN": databases.orbit.dsn.render()}
         self._run(version, ["cmd/orbit-admin", "migrate"], dsns)
-        if self._backups:
-            self._run(version, ["cmd/receiver", "migrate"], dsns)
-        else:
+        if not self._backups:
             for application in APPLICATIONS:
                 names = [f"--application={application}", "--namespace=all", "--environment=test", "--queue=orders"]
                 output = f"--output={self.credentials_file(application)}"
                 self._run(version, ["cmd/orbit-admin", "bootstrap", *names, *ACCESS, output], dsns)
-            self._run(version, ["cmd/receiver", "init"], dsns)
-            databases.receiver.sql(TABLE)
+        for database in (databases.receiver, databases.other):
+            command = "migrate" if self._backups else "init"
+            self._run(version, ["cmd/receiver", command], {"ORBIT_RECEIVER_DSN": database.dsn.render()})
+            if not self._backups:
+                database.sql(TABLE)
         for database in databases:
             database.note_migration()
         self._backups[version] = [database.back_up() for database in databases]

@@ -36,6 +36,8 @@ class Result:
     event_id: str
     is_wanted: bool
     """False for a result from before the first subscription, until the operator asks for it."""
+    retry_of: int | None = None
+    """The number of the first task's result, if this is the success of a retry by hand."""
     was_requested: bool = False
     """Whether it is only wanted because the operator has asked for it."""
     rows: int = 0
@@ -106,13 +108,13 @@ class Ledger:
             elif result.was_discarded:
                 result.why_untold = Excuse.RETRY_FORGOTTEN_BY_ORBIT
 
-    def note_dismissal(self, output, *, was_advised):
+    def note_dismissal(self, output, *, gives_up_gap):
         """The product says "at least", so one report covers all of its kind at this moment."""
         for result in self.results:
             is_in_gap = result.was_missed and "closed" in output
             if not result.rows and not result.is_in_orbit and (is_in_gap or "lost results" in output):
                 result.excuses.add(Excuse.REPORTED_LOST)
-            elif not result.rows and is_in_gap and not was_advised and "not dismissed" not in output:
+            elif not result.rows and is_in_gap and gives_up_gap and "not dismissed" not in output:
                 result.excuses.add(Excuse.DISMISSED_GAP)
 
     def note_request(self, results):
@@ -135,6 +137,10 @@ class Ledger:
                 yield Failure("doubled row", f"result {result.number} has {result.rows} rows")
             elif result.rows and not result.is_wanted:
                 yield Failure("unwanted row", f"result {result.number} is from before the first subscription")
+        successes = Counter(result.retry_of for result in self.results if result.rows and result.retry_of is not None)
+        for number, times in successes.items():
+            if times > 1:
+                yield Failure("doubled work", f"{times} retries of task {number} have succeeded, and have a row")
 
     def find_missing(self):
         """Return the rows that are missing in the end, and count the excused ones."""
@@ -159,4 +165,4 @@ class Ledger:
 def _explain_untold(result, site):
     if not result.is_in_orbit:
         return Excuse.RETRY_OF_REMOVED
-    return Excuse.RETRY_CRASHED if site.switch("crash").exists() else None
+    return Excuse.RETRY_CRASHED if site.switch("crash").exists() or site.slip.is_left_unfinished else None

@@ -4,15 +4,16 @@ import json
 import re
 import shlex
 import signal
+from contextlib import contextmanager
 from http.client import HTTPConnection
 from itertools import count
 
 from tests.support.operator.inside import handler
-from tests.support.operator.inside.timings import ALL_LOOPS, FREQUENT_LOOPS
+from tests.support.operator.receivers import DEADLINE_S, Receiver
+from tests.support.operator.slips import Slip
 from tests.support.operator.versions import Shell
 from tests.support.processes.waiting import wait_until
 
-_DEADLINE_S = 60.0
 _OPEN = "state IN ('PENDING', 'LEASED')"
 _UNDER_WAY = f"""
     SELECT COUNT(*) FROM deliveries JOIN subscriptions USING (subscription_id)
@@ -26,25 +27,30 @@ class Site:
     """`code` says which version the tables have, and which the next node, receiver and command get."""
 
     def __init__(self, installation, databases, folder, version):
-        self.orbit_database, self.database = databases
+        self.orbit_database, self.database, self._other_database = databases
         self.name = "first"
         self.code = dict.fromkeys(("tables", "node", "receiver", "commands"), version)
         self.transcript = []
+        self.slip = Slip()
+        self.instances = 1
+        """How many processes the next start of the receiver has."""
+        self.foreign_subscriptions = set()
+        self.task_ids = {}
+        """By the number of the result."""
         self._installation = installation
         self.folder = folder
         self._numbers = count()
         self._port = 0
         self._node = None
-        self._receiver = None
+        self._receivers = []
+        self._helps = {}
         self._shells = {name: Shell(version) for name, version in installation.versions.items()}
-        self._rounds = folder / "rounds"
-        self._rounds.touch()
         self.switch("calls").touch()
 
     def close(self):
         for shell in self._shells.values():
             shell.close()
-        for process in (self._receiver, self._node):
+        for process in (*(receiver.process for receiver in self._receivers), self._node):
             if process is not None:
                 process.end(signal.SIGKILL)
 
@@ -69,7 +75,10 @@ class Site:
             switch.unlink()
 
     def run(self, command, **variables):
-        """Run a command of `receiver`, `orbit` or `orbit-admin`. Return its exit code and its output."""
+        """Run a command of `receiver`, `orbit` or `orbit-admin`, with the slip. Return its exit code and its output."""
+        return self.slip.run(lambda **slipped: self.run_plainly(command, **variables, **slipped))
+
+    def run_plainly(self, command, **variables):
         arguments = shlex.split(command)
         version = self.code["tables" if arguments[1] == "migrate" else "commands"]
         ended = self._shells[version].run(arguments, self._settings() | variables, self._log(arguments))
@@ -77,12 +86,33 @@ class Site:
         assert "error: unexpected" not in ended.output, f"{command}: {ended.output}"
         return ended
 
+    def offers(self, command, option):
+        """Whether the deployed commands have an option, which a release may lack."""
+        key = (self.code["commands"], command)
+        if key not in self._helps:
+            arguments = [*command.split(), "--help"]
+            self._helps[key] = self._shells[key[0]].run(arguments, {}, self._log(arguments)).output
+        return option in self._helps[key].split()
+
+    @property
+    def may_have_died(self):
+        """Whether a process may have been killed in the middle of this step."""
+        return self.switch("crash").exists() or self.slip.has_killed
+
+    def settings_of(self, which):
+        """Set up the other database as `staging` or as a `copy` of ours. Return the variables that lead to it."""
+        is_copy = which == "copy"
+        tables = self.database.back_up() if is_copy else self._installation.empty_tables(self.code["tables"])
+        self._other_database.reset(tables)
+        dsn = self._other_database.dsn.render()
+        return {"ORBIT_RECEIVER_DSN": dsn, "ORBIT_RECEIVER_PRUNE_DSN": dsn, "CALLS": "calls-elsewhere"}
+
     def call(self, *arguments):
         """Run a function of `inside/calls.py`. Return whether it has changed something."""
         return self.run(shlex.join(["call", *arguments])).code == 0
 
     def migrate(self, database):
-        ended = self.run("orbit-admin migrate" if database is self.orbit_database else "receiver migrate")
+        ended = self.run_plainly("orbit-admin migrate" if database is self.orbit_database else "receiver migrate")
         database.note_migration()
         assert ended.code == 0, ended.output
 
@@ -98,38 +128,65 @@ class Site:
 
     @property
     def is_receiving(self):
-        return self._receiver is not None and not self._receiver.has_ended()
+        return bool(self._receivers) and all(receiver.is_alive for receiver in self._receivers)
 
-    def start_receiver(self):
+    @property
+    def is_holding_back(self):
+        return self.is_receiving and all(receiver.is_holding_back for receiver in self._receivers)
+
+    def start_receiver(self, *other_signs, **variables):
         """Start `receiver consume` unless it runs. Return its process, which has ended if the start was refused."""
         if not self.is_receiving:
-            process = self._start("receiver", ["cmd/receiver", "consume"], {"ROUNDS": str(self._rounds)})
-            self._receiver = process
-            self._wait(lambda: '"consuming"' in process.output or process.has_ended(), "the receiver to start")
-            self.transcript.append(f"$ receiver consume &\n{process.output if process.has_ended() else ''}")
-        return self._receiver
+            self.stop_receiver()
+            for _ in range(self.instances):
+                self._receivers.append(self._spawn_receiver(variables))
+            self.wait_for_start(*other_signs)
+        return self._receivers[0].process
+
+    def wait_for_start(self, *other_signs):
+        for receiver in self._receivers:
+            self._wait_for_start(receiver, *other_signs)
+
+    @contextmanager
+    def stray_receiver(self, variables):
+        """Run one more receiver, with other settings. Yield whether it has started."""
+        receiver = self._spawn_receiver(variables)
+        try:
+            self._wait_for_start(receiver)
+            yield receiver.is_alive
+        finally:
+            receiver.process.end(signal.SIGTERM)
 
     def stop_receiver(self, which=signal.SIGTERM):
-        if self._receiver is not None:
-            self._receiver.end(which)
-            self._receiver = None
+        if self._receivers:
+            for receiver in self._receivers:
+                receiver.process.send(which)
+            while self._receivers:
+                self._receivers.pop().process.wait()
             self._end_leases("spent = 0 AND lease_until < UTC_TIMESTAMP(6) + INTERVAL 40 SECOND")
 
     def run_loops(self, *, only_frequent=False):
         """Let the running receiver's periodic loops make one round."""
-        if self.is_receiving:
-            before = self._rounds.read_text()
-            self._receiver.send(FREQUENT_LOOPS if only_frequent else ALL_LOOPS)
-            self._wait(lambda: self._rounds.read_text() != before or not self.is_receiving, "a round of the loops")
+        for receiver in self._receivers:
+            receiver.run_loops(only_frequent=only_frequent)
 
     def settle(self):
-        """Wait until a running receiver has decided about each result that is due."""
+        """Wait until a running receiver has decided about each result that is due, unless it waits for an operator."""
+        for receiver in self._receivers:
+            if receiver.is_holding_back:
+                receiver.run_loops(only_frequent=True)
         self._wait(
-            lambda: not self.is_receiving or self.orbit_database.column(_UNDER_WAY, self.subscription_id) == [0],
+            lambda: not self.is_receiving or self.is_holding_back or self.has_delivered(self.subscription_id),
             "the receiver to take what is due",
         )
         if not self.is_receiving:
             self.stop_receiver()  # if it has crashed, it has left leases
+
+    def has_delivered(self, subscription_id):
+        return self.orbit_database.column(_UNDER_WAY, subscription_id) == [0]
+
+    def wait_for_deliveries(self, subscription_id):
+        self._wait(lambda: self.has_delivered(subscription_id), "a stray receiver to take what is due")
 
     def end_delays(self):
         """Let hours pass for the deliveries."""
@@ -137,9 +194,11 @@ class Site:
 
     @property
     def subscription_id(self):
-        """The newest subscription, or an empty text."""
-        newest = "SELECT subscription_id FROM subscriptions ORDER BY created_at DESC LIMIT 1"
-        return "".join(self.orbit_database.column(newest))
+        """Our newest subscription, or an empty text."""
+        return next((found for found in self.read_subscriptions() if found not in self.foreign_subscriptions), "")
+
+    def read_subscriptions(self):
+        return self.orbit_database.column("SELECT subscription_id FROM subscriptions ORDER BY created_at DESC")
 
     @property
     def is_closed(self):
@@ -152,13 +211,16 @@ class Site:
         return self.orbit_database.column(enabled, self.subscription_id) == [1]
 
     def make_result(self, key, application):
-        """Submit a task and cancel it, which needs no worker. Return the ids of the task and its result."""
+        """Submit a task and cancel it, which needs no worker. Return its id."""
         task = {"handler": "book", "handler_version": "v1", "payload_version": "v1", "payload": {}}
         task["queue_id"] = self._credentials(application)["queue_id"]
         task_id = self._request("POST", "/v1/tasks", application, task, key)["task"]["task_id"]
         self._request("POST", f"/v1/tasks/{task_id}/cancel", application, {}, key)
+        return task_id
+
+    def read_result_id(self, task_id):
         newest = "SELECT event_id FROM events WHERE task_id = %s ORDER BY task_version DESC LIMIT 1"
-        return task_id, *self.orbit_database.column(newest, task_id)
+        return self.orbit_database.column(newest, task_id)[0]
 
     def _credentials(self, application):
         return json.loads(self._installation.credentials_file(application).read_text())
@@ -167,7 +229,7 @@ class Site:
         headers = {"Authorization": f"Bearer {self._credentials(application)['token']}"}
         if content is not None:
             headers |= {"Content-Type": "application/json", "Idempotency-Key": key}
-        connection = HTTPConnection("127.0.0.1", self._port, timeout=_DEADLINE_S)
+        connection = HTTPConnection("127.0.0.1", self._port, timeout=DEADLINE_S)
         try:
             connection.request(method, path, None if content is None else json.dumps(content), headers)
             answer = connection.getresponse()
@@ -180,6 +242,16 @@ class Site:
     def _end_leases(self, condition):
         ending = f"UPDATE deliveries SET lease_until = UTC_TIMESTAMP(3) WHERE state = 'LEASED' AND {condition}"
         self.orbit_database.change(ending)
+
+    def _spawn_receiver(self, variables):
+        rounds = self.folder / f"{next(self._numbers):03}-rounds"
+        rounds.touch()
+        process = self._start("receiver", ["cmd/receiver", "consume"], variables | {"ROUNDS": str(rounds)})
+        return Receiver(process, rounds)
+
+    def _wait_for_start(self, receiver, *other_signs):
+        receiver.wait_for_start(*other_signs)
+        self.transcript.append(f"$ receiver consume &\n{'' if receiver.is_alive else receiver.process.output}")
 
     def _start(self, role, arguments, variables):
         version = self._installation.versions[self.code[role]]
@@ -201,4 +273,4 @@ class Site:
         }
 
     def _wait(self, condition, what):
-        wait_until(condition, what, deadline_s=_DEADLINE_S)
+        wait_until(condition, what, deadline_s=DEADLINE_S)

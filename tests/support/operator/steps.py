@@ -10,7 +10,9 @@ from datetime import UTC, datetime
 from tests.support.operator.advice import Adviser
 from tests.support.operator.audit import Auditor
 from tests.support.operator.counts import Counts
-from tests.support.operator.ledger import Ledger, Result
+from tests.support.operator.ledger import Failure, Ledger, Result
+from tests.support.operator.reprocessing import Reprocessor
+from tests.support.operator.slips import Elsewhere, Interrupted, Slip, Twice
 
 _BEFORE_SUBSCRIBING = ("earlier", "backup early", "release", "node", "receiver", "commands")
 """The first other step makes the first subscription, and starts the receiver."""
@@ -23,6 +25,7 @@ class Operator:
         self.counts = Counts()
         self.auditor = Auditor(site, self.counts)
         self.adviser = Adviser(site, self.ledger, self.auditor)
+        self.reprocessor = Reprocessor(site, self.auditor.failures)
         self._has_subscribed = False
         self._backups = []
         self._orbit_backup = None
@@ -45,10 +48,8 @@ class Operator:
             self.arrive()
 
     def arrive(self, application="shop"):
-        number = len(self.ledger.results)
-        self._times.append(datetime.now(UTC))
-        task_id, event_id = self.site.make_result(str(number), application)
-        self.ledger.results.append(Result(number, task_id, event_id, is_wanted=self._has_subscribed))
+        before = datetime.now(UTC)
+        self._note_result(self.site.make_result(str(len(self.ledger.results)), application), before)
 
     def fail(self, application="shop"):
         """A result arrives for which the handler fails, until `fix`."""
@@ -84,8 +85,26 @@ class Operator:
             self.ledger.note_time_to_report()
         self.site.end_delays()
         self.site.settle()
-        if self.site.is_receiving and self.site.is_enabled:
+        if self.site.is_receiving and self.site.is_enabled and not self.site.is_holding_back:
             self.counts.note_time_to_report()
+
+    def rerun(self, position):
+        """Somebody retries a cancelled task by hand, and a worker lets each task that this makes succeed."""
+        first = _choose([result for result in self.ledger.results if result.retry_of is None], position)
+        retries = [result for result in self.ledger.results if first and result.retry_of == first.number]
+        # A restored Orbit cannot know that the work is done.
+        if first is None or any(retry.is_forgotten for retry in retries) or self._has_old("node"):
+            return
+        self.site.run(f"orbit task retry {first.task_id}")
+        before = datetime.now(UTC)
+        waiting = self.site.orbit_database.column("SELECT task_id FROM tasks WHERE state = 'WAITING'")
+        for number, task_id in enumerate(waiting, start=len(self.ledger.results)):
+            self.site.switch(f"number-{task_id}").write_text(str(number))
+        if waiting:
+            ended = self.site.run_plainly(f"call work {len(waiting)}")
+            assert ended.code == 0, ended.output
+        for task_id in waiting:
+            self._note_result(task_id, before, retry_of=first.number)
 
     # Refused results
 
@@ -157,6 +176,52 @@ class Operator:
     def kill(self):
         self.site.stop_receiver(signal.SIGKILL)
 
+    def scale(self, instances):
+        """From now on, the receiver has so many processes."""
+        was_receiving = self._stop_receiver()
+        self.site.instances = int(instances)
+        self._start_if(was_receiving)
+
+    def twin(self):
+        """Somebody starts our handler under a second name, and closes that subscription after one result."""
+        if not self.site.is_receiving or self._has_old():
+            return
+        name = {"RECEIVER_NAME": "twin", "CALLS": "calls-elsewhere"}
+        before = set(self.site.read_subscriptions()) - self.site.foreign_subscriptions
+        self.site.run("receiver init --subscribe", **name)
+        made = set(self.site.read_subscriptions()) - before
+        self.site.foreign_subscriptions |= made
+        with self.site.stray_receiver(name) as has_started:
+            self.arrive()
+            if has_started:
+                self.site.wait_for_deliveries(*made)
+        for subscription_id in made:
+            self.site.run(f"orbit sub close {subscription_id} --yes")
+
+    def stray(self, which):
+        """Somebody starts a receiver on the database of `staging`, or on a `copy` of ours, which would get our rows."""
+        if self.site.is_receiving and not self._has_old():
+            with self.site.stray_receiver(self.site.settings_of(which)) as has_started:
+                if has_started:
+                    self.auditor.failures.append(Failure("a stray receiver starts", f"on the database of {which}"))
+
+    # Slips. Each takes the step that follows it. With a release's commands, which are not safe from them, it has none.
+
+    def twice(self, *step):
+        self._take_with(Twice(), step)
+
+    def interrupted(self, actions, *step):
+        """Each command is killed after so many commits and requests to Orbit, and is repeated."""
+        self._take_with(Interrupted(actions, is_repeated=True), step)
+
+    def abandoned(self, actions, *step):
+        """The same, but it is not repeated."""
+        self._take_with(Interrupted(actions, is_repeated=False), step)
+
+    def elsewhere(self, which, *step):
+        """The commands have the database of `staging`, or a `copy` of ours."""
+        self._take_with(Elsewhere(self.site.settings_of(which)), step)
+
     def crash(self, *step):
         """Take a step in which each process dies as soon as it has stored a result."""
         self.site.switch("crash").touch()
@@ -211,25 +276,35 @@ class Operator:
         """Load a backup of the receiver's database, and replay.
 
         The way `stopped` is the manual's. With `running`, the receiver is left running, and pauses. With `meddling`,
-        somebody also retries all refused results while the user's table is loaded, and the inbox is not.
+        somebody also retries all refused results while the user's table is loaded, and the inbox is not. With
+        `restarting`, a supervisor restarts the receiver at that moment, and a result arrives. With `hasty`, the
+        receiver is started without a replay.
         """
         if not self._backups:
             return
         backup, snapshot, version = _choose(self._backups, position)
         was_receiving = self.site.is_receiving
-        if way == "stopped":
+        if way in {"stopped", "hasty"}:
             self.site.stop_receiver()
         self._run_loops()  # the fence is then higher than the backup's
         self.site.database.load({table: rows for table, rows in backup.items() if table < "receiver_"})
         self.site.run_loops()
         if way == "meddling" and self.site.is_receiving:
             self.site.run("receiver quarantine retry --all")
+        if way == "restarting" and self.site.is_receiving and version == "new" and not self._has_old():
+            self.kill()
+            process = self.site.start_receiver("waiting for a restore")
+            self.arrive()
+            if '"consuming"' in process.output:
+                self.site.settle()
         self.site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
+        self.site.wait_for_start()
         if version != self.site.code["tables"]:
             self.site.migrate(self.site.database)
         self._observe()
         self.counts.note_restore(snapshot)
-        self.site.run("receiver replay --missing")
+        if way != "hasty":
+            self.site.run("receiver replay --missing")
         self._start_if(was_receiving)
 
     def backup_orbit(self):
@@ -263,12 +338,17 @@ class Operator:
         chosen = _choose(results, position)
         if option in {"--since", "--task"} and chosen is None:
             return
+        # The manual of 0.13.0 fetches earlier results with --all and --since.
+        is_request = option in {"--earlier", "--task"} or (option != "--missing" and self._has_old("commands"))
         if option == "--since":
             option, results = f"--since {self._times[chosen.number].isoformat()}", results[chosen.number :]
         elif option == "--task":
             option, results = f"--task {chosen.task_id}", [chosen]
+        elif option in {"--gap", "--earlier"} and not self.site.offers("receiver replay", option):
+            option = "--all"
         process = self.site.run(f"receiver replay {option}")
-        if option != "--missing" and ("applied=" in process.output or process.code == -signal.SIGKILL):
+        has_run = "applied=" in process.output or process.code == -signal.SIGKILL
+        if is_request and has_run and not self.site.slip.is_elsewhere:
             self.ledger.note_request(results)
             if "skipped events" in process.output:
                 self.ledger.note_skipped(results)
@@ -277,10 +357,26 @@ class Operator:
         """Follow one piece of advice of `status`."""
         self.adviser.follow_once()
 
-    def dismiss(self):
-        self.adviser.run("receiver dismiss", was_advised=False)
+    def dismiss(self, option=""):
+        """The option is `--gap` or `--earlier`. The manual of 0.13.0 gives up a gap without one."""
+        gives_up_gap = option == "--gap" or self._has_old("commands")
+        if option and not self.site.offers("receiver dismiss", option):
+            option = ""
+        self.adviser.run(f"receiver dismiss {option}".strip(), gives_up_gap=gives_up_gap)
+
+    def reprocess(self, mode=""):
+        """The mode is `--idempotent` or `--rebuild`. While a rebuild is abandoned, a result arrives."""
+        if mode == "--idempotent":
+            self.reprocessor.correct()
+        elif self._has_old():
+            return
+        elif mode == "--rebuild":
+            self.reprocessor.rebuild(meanwhile=self.arrive)
+        else:
+            self.reprocessor.run_without_mode()
 
     def prune(self, option=""):
+        self.reprocessor.may_be_incomplete = True
         self.site.run(f"receiver prune --older-than 1d {option}")
 
     def retention(self, whose="queue"):
@@ -291,7 +387,23 @@ class Operator:
             assert process.code == 0, process.output
             self.site.orbit_database.sql("UPDATE queues SET retention_days = NULL")
         elif self.site.is_receiving:
+            self.reprocessor.may_be_incomplete = True
             self.site.call("retention")
+
+    def _take_with(self, slip, step):
+        self.site.slip = Slip() if self._has_old("commands") else slip
+        self.take(" ".join(step))
+        self.site.slip = Slip()
+
+    def _has_old(self, *roles):
+        """Whether a release has one of these roles, or by default any."""
+        return any(self.site.code[role] == "old" for role in roles or self.site.code)
+
+    def _note_result(self, task_id, before, retry_of=None):
+        number, event_id = len(self.ledger.results), self.site.read_result_id(task_id)
+        self._times.append(before)
+        self.site.task_ids[number] = task_id
+        self.ledger.results.append(Result(number, task_id, event_id, self._has_subscribed, retry_of))
 
     def _run_loops(self):
         self.site.run_loops()

@@ -1,4 +1,6 @@
-"""What has no command: the dashboard's buttons `retry ID` and `discard ID`, and a pass of a worker's `retention`."""
+"""What has no command: the dashboard's buttons `retry ID` and `discard ID`, a pass of a worker's `retention`, and
+`work N`, which lets N tasks succeed.
+"""
 
 import asyncio
 import os
@@ -6,7 +8,7 @@ import sys
 from datetime import timedelta
 
 from orbit.mysql.pool import LanePool
-from orbit.sdk import OrbitClient
+from orbit.sdk import OrbitClient, WorkerRunner
 from receiver.core.config.retention import Retention
 from receiver.core.consume.database import open_database
 from receiver.core.quarantine.rows import Quarantine
@@ -32,7 +34,25 @@ async def _apply_retention(settings, client, lanes):
     return True
 
 
+async def _work(client, tasks):
+    runner = WorkerRunner(concurrency=1)
+
+    @runner.handler("book")
+    async def book(_payload, _context):
+        return {}
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(runner.run(client))
+        await asyncio.sleep(0)
+        await runner.until(lambda counts: counts.confirmed == int(tasks))
+        await runner.stop(10.0)
+    return True
+
+
 async def _call(name, *arguments):
+    if name == "work":
+        async with OrbitClient.from_environment(os.environ) as client:
+            return await _work(client, *arguments)
     settings = await with_subscription(load_consume_settings(os.environ))
     async with (
         OrbitClient(settings.url, settings.credentials) as client,

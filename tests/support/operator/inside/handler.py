@@ -7,20 +7,37 @@ from pathlib import Path
 
 from orbit.mysql.transaction import Stage, Transaction
 
-TABLE = "CREATE TABLE bookings (result INT NOT NULL)"
+TABLE = "CREATE TABLE bookings (result INT NOT NULL, corrections INT NOT NULL DEFAULT 0)"
 """Without a unique key, so that a second call leaves a second row."""
 ERRORS = {"KeyError": KeyError, "ValueError": ValueError}
 """A switch `broken-NUMBER` has the name of one."""
 
 
 async def on_result(transaction, event):
-    await transaction.execute("INSERT INTO bookings VALUES (:result)", {"result": int(event.key)})
-    broken = _switch(f"broken-{event.key}")
+    await fill(transaction, event)
+    number = _number_of(event)
+    broken = _switch(f"broken-{number}")
     cause = broken.read_text() if broken.exists() else None
-    with _switch("calls").open("a") as calls:
-        calls.write(json.dumps([int(event.key), cause, "ROUNDS" in os.environ]) + "\n")
+    with _switch(os.environ.get("CALLS", "calls")).open("a") as calls:
+        calls.write(json.dumps([number, cause, "ROUNDS" in os.environ]) + "\n")
     if cause is not None:
         raise ERRORS[cause]
+
+
+async def fill(transaction, event):
+    await transaction.execute("INSERT INTO bookings (result) VALUES (:result)", {"result": _number_of(event)})
+
+
+async def correct(transaction, event):
+    """It counts its calls, to show that each takes effect once."""
+    statement = "UPDATE bookings SET corrections = corrections + 1 WHERE result = :result"
+    await transaction.execute(statement, {"result": _number_of(event)})
+
+
+def _number_of(event):
+    """The key is the number, except for a task's retry, which keeps the key."""
+    renumbered = _switch(f"number-{event.task_id}")
+    return int(renumbered.read_text() if renumbered.exists() else event.key)
 
 
 def install_crash():

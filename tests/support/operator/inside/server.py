@@ -7,7 +7,7 @@ from pathlib import Path
 
 import orbit
 import receiver
-from tests.support.operator.inside import handler, timings
+from tests.support.operator.inside import handler, interruptions, timings
 from tests.support.processes.fork_server import PRELOADED, next_child, run
 
 _MORE = ("orbit.server.run.cli", "tests.support.operator.inside.calls")
@@ -20,5 +20,6 @@ if __name__ == "__main__":
             importlib.import_module(name)
     timings.install()
     handler.install_crash()
+    interruptions.install()
     gc.freeze()
     run(**next_child())

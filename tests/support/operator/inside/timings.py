@@ -10,6 +10,7 @@ import asyncio
 import os
 import signal
 import sys
+from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
 
@@ -27,7 +28,7 @@ _PERIODIC_S = 1.0
 _PACKAGES_WITH_LOOPS = ("receiver.core.consume.", "receiver.core.restore.", "receiver.core.repair.")
 _DAY = timedelta(days=1)
 
-_real_sleep = asyncio.sleep
+_real_sleep, _real_timeout = asyncio.sleep, asyncio.timeout
 _paused = {}
 """The length of each loop's pause, and the future that ends it, by the loop's task."""
 _rounds = set()
@@ -37,13 +38,45 @@ def install():
     decision.retry_delay = lambda _attempt: 3600.0
     health.FIRST_PROBE_S = health.LONGEST_PROBE_S = 0.1
     fence.AFTER_STORING_S = 0.01
-    watch.START_S = 60.0
+    watch.START_S = 60.0  # only releases have it
+    watch.LossWatch.holds_back = property(lambda loss_watch: loss_watch.reason, _note_hold)
     horizon.CLOCK_MARGIN = timedelta(milliseconds=2)  # both databases have one clock
-    asyncio.sleep = _sleep
+    asyncio.sleep, asyncio.timeout = _sleep, _timeout
 
     rule, cutoff = retention.Rule, Pruner.cutoff
     retention.Rule = lambda queue_id, finished, failed: rule(queue_id, finished + _DAY, failed + _DAY)
     Pruner.cutoff = lambda pruner, older_than, limit: cutoff(pruner, older_than - _DAY, limit)
+
+
+def hold_file(rounds):
+    """It exists while a receiver holds deliveries back and names a command. Other holds end by themselves."""
+    return Path(f"{rounds}.held")
+
+
+def _note_hold(loss_watch, reason):
+    loss_watch.reason = reason
+    if "`receiver " in (reason or ""):
+        hold_file(os.environ["ROUNDS"]).touch()
+    else:
+        hold_file(os.environ["ROUNDS"]).unlink(missing_ok=True)
+
+
+def _timeout(delay):
+    """The loss watch pauses by waiting for an event, with a timeout."""
+    is_pause = "ROUNDS" in os.environ and sys._getframe(1).f_globals["__name__"] == watch.__name__
+    return _timeout_at_round(delay) if is_pause else _real_timeout(delay)
+
+
+@asynccontextmanager
+async def _timeout_at_round(delay):
+    async with _real_timeout(None) as timeout:
+        end = _begin_pause(delay)
+        is_waiting = True
+        end.add_done_callback(lambda _: is_waiting and timeout.reschedule(0))
+        try:
+            yield
+        finally:
+            is_waiting = False
 
 
 def _sleep(delay, result=None):
@@ -54,13 +87,17 @@ def _sleep(delay, result=None):
 
 
 async def _pause(delay):
+    with idle():
+        await _begin_pause(delay)
+
+
+def _begin_pause(delay):
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     if not _paused:
         loop.add_signal_handler(FREQUENT_LOOPS, _begin_round, _SLOW_S)
         loop.add_signal_handler(ALL_LOOPS, _begin_round, float("inf"))
     _paused[task] = (delay, end := loop.create_future())
-    with idle():
-        await end
+    return end
 
 
 def _begin_round(longest_s):
