@@ -242,7 +242,8 @@ class Receiver:
 @contextmanager
 def running_receiver(orbit: Orbit, producer: Agent, processes: int = 1, **settings: str) -> Iterator[Receiver]:
     """Run `receiver init --subscribe`, and so many `receiver consume` until the context ends. `producer` is Orbit's."""
-    environ = orbit.environ | settings
+    # Each case has a name of its own, and only pauses its subscription at its end.
+    environ = orbit.environ | {"RECEIVER_ACCEPT_SAME_HANDLER": "1"} | settings
     init = [sys.executable, "-c", START, "init", "--subscribe"]
     said = subprocess.run(init, env=environ, cwd=ROOT, capture_output=True, text=True, check=True).stdout
     (subscription_id,) = set(re.findall("[0-9a-f]{32}", said))

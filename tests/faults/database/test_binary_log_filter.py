@@ -43,6 +43,7 @@ async def is_logged(dsn):
     return await log_position(dsn) != before
 
 
+@pytest.mark.older_mysql
 @pytest.mark.parametrize("option", FILTERS)
 async def test_a_receiver_refuses_only_the_excluded_database(server, option, variables):
     excluded, logged = await new_receiver(server), await new_receiver(server)
