@@ -96,7 +96,7 @@ def test_the_cut_off_that_an_earlier_release_has_stored_keeps_its_effect(shop):
     shop.ours.sql("DELETE FROM receiver_state WHERE name IN ('configured_handler', 'outbox_senders')")
     shop.ours.sql(
         "UPDATE receiver_state SET consumer_name = 'b', name = 'pruned_until',"
-        " value = DATE_FORMAT(UTC_TIMESTAMP(6), '%Y-%m-%dT%H:%i:%s.%fZ') WHERE consumer_name = ''"
+        " value = DATE_FORMAT(UTC_TIMESTAMP(6), '%Y-%m-%dT%H:%i:%s.%fZ') WHERE name LIKE 'names:%'"
     )
     assert_repaired(shop, *keys, *waiting)
 
