@@ -475,7 +475,8 @@ class OrbitClient(ScheduleMethods):
     async def end_gap(self, subscription_id: str, number: int, *, fetched: bool | None = None) -> Subscription:
         """End the gap that `list_replay` has returned. Safe to repeat.
 
-        With `fetched`, Orbit records whether its events were fetched or given up.
+        With `fetched`, Orbit records whether its events were fetched or given up. Giving them up needs events:manage,
+        and discards the deliveries that are held for a replay.
         """
         path = f"{_subscription(subscription_id)}/gap/end"
         body = EndGap(number=number, fetched=UNSET if fetched is None else fetched)

@@ -34,7 +34,14 @@ def bind() -> None:
     """
 
 
-@click.command(cls=LazyCommand, work="receiver.cli.commands.dismiss:dismiss", epilog=examples("receiver dismiss"))
+@click.command(
+    cls=LazyCommand,
+    work="receiver.cli.commands.dismiss:dismiss",
+    epilog=examples("receiver dismiss", "receiver dismiss --gap"),
+)
+@click.option("--gap", is_flag=True, help="Give up the results that were missed while the subscription was closed.")
+@click.option("--earlier", is_flag=True, help="Give up the results from before the subscription.")
+@click.option("--unhandled", is_flag=True, help="Give up the results that were stored while no handler was set.")
 def dismiss() -> None:
     """Clear the reports of problems that you have dealt with.
 
@@ -42,11 +49,12 @@ def dismiss() -> None:
     results that Orbit no longer has, lost chords, and tasks that had other arguments in a replay, because your rows may
     be doubled, missing or wrong. What happens again is reported again.
 
-    If nothing else is reported, this gives up the results that were missed while the subscription was closed.
-
     This also gives up each chord whose internal task was cancelled before it could send the callback.
 
     Also run it after the last worker with --beat has stopped for good, or `status` reports a missing scheduler.
+
+    With an option, it does none of that. Instead, it gives up the results that the option names, so that your handler
+    never gets them. That needs the permission events:manage.
     """
 
 
@@ -129,13 +137,20 @@ def rebuild_view() -> None:
 @click.command(
     cls=LazyCommand,
     work="receiver.cli.commands.replay:replay",
-    epilog=examples("receiver replay --missing", "receiver replay --since 7d --dry-run"),
+    epilog=examples("receiver replay --missing", "receiver replay --earlier --since 7d --dry-run"),
 )
 @click.option("--missing", is_flag=True, help="All results that were acknowledged and are not stored.")
 @click.option("--gap", is_flag=True, help="The results that were missed while the subscription was closed.")
-@click.option("--since", type=Since(), help="Results from this time on (UTC without an offset), or of this age: 12h.")
-@single_option("--task", "task_id", type=TaskIdArgument(), help="The results of this task.")
-@click.option("--all", "everything", is_flag=True, help="All results that Orbit has.")
+@click.option("--earlier", is_flag=True, help="The application's results from before the subscription.")
+@click.option("--unhandled", is_flag=True, help="The results that were stored while no handler was set.")
+@click.option(
+    "--since",
+    type=Since(),
+    help="Like --all, or with --gap or --earlier: from this time on (UTC without an offset), or of this age: 12h.",
+)
+@single_option("--task", "task_id", type=TaskIdArgument(), help="The results of this task, of any time.")
+@click.option("--all", "everything", is_flag=True, help="All results that the subscription was sent or is owed.")
+@click.option("--yes", is_flag=True, help="Go on although other code may have written these results' rows.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")
 @log_level_option
 def replay() -> None:
@@ -144,26 +159,6 @@ def replay() -> None:
     Each is stored as if it had just arrived, with your function in RECEIVER_HANDLER. Stored, pruned and discarded
     events are skipped. Receivers can keep running. It is safe to interrupt and to repeat.
 
-    This needs the settings of `receiver consume`. With the permission tasks:read, --since, --task and --all also get
-    the application's results from before the subscription. The exit code is 1 if an event was refused.
-    """
-
-
-@click.command(
-    cls=LazyCommand,
-    work="receiver.cli.commands.reprocess:reprocess",
-    epilog=examples("receiver reprocess --run fix-totals --handler shop:on_result"),
-)
-@click.option("--run", "name", metavar="NAME", required=True, help="The name under which the position is stored.")
-@click.option("--handler", "function", metavar="MODULE:FUNCTION", required=True, help="The function to call.")
-@log_level_option
-def reprocess() -> None:
-    """Run a function over the stored events.
-
-    Use it to fill a new table, or to repair what a handler's bug has written. The function takes effect once for each
-    event and run. After an interruption or a failure, the same command resumes. Receivers can run meanwhile, if the
-    function is idempotent.
-
-    This is for one RECEIVER_NAME, with its earlier names, and one queue. It has the settings of
-    `receiver consume`, but does not ask Orbit.
+    This needs the settings of `receiver consume`. Results from before the subscription need the permission
+    tasks:read. The exit code is 1 if an event was refused.
     """

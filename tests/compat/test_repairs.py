@@ -18,7 +18,7 @@ MIXED = [
             ("fail; fail; discard 0 page; discard 1; fix; retry 0 page; wait", [0, 1]),
             ("fail; worsen 0; retry 0 page; retry 0 page; discard 0; fix; wait", [0]),
             ("backup; fail; discard 0; fix; retry 0 --include-discarded; restore", [1]),
-            ("fail; close; arrive; subscribe; replay --all; fix; advice", [1, 1]),
+            ("fail; close; arrive; subscribe; replay --gap; fix; advice", [1, 1]),
         )
     ),
 ]

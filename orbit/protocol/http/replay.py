@@ -11,6 +11,8 @@ from orbit.protocol.http.acknowledged import Number
 from orbit.protocol.http.tasks import DeliveryState, Id, Page, Time
 
 READ_MAX: Final = 1000
+EARLIER_GAP: Final = 0
+"""The number of the gap before a subscription's creation."""
 
 
 class ReplaySource(StrEnum):
@@ -20,13 +22,15 @@ class ReplaySource(StrEnum):
     SUBSCRIBED = "subscribed"
     """All since the subscription was created, acknowledged or not."""
     EARLIER = "earlier"
-    """Those of the application's own tasks from before the subscription. This needs tasks:read."""
+    """Those of the application's own tasks from before the subscription, unless given up. This needs tasks:read."""
     GAP = "gap"
     """Those that it has missed while it was closed, of any application. There are none once the gap is ended."""
+    GIVEN_UP = "given_up"
+    """Those that EARLIER and GAP no longer have, because their gap was ended without them."""
 
 
 class Gap(Struct, frozen=True, kw_only=True):
-    """A subscription was closed, and may have missed events `since` this time. `number` identifies the gap."""
+    """A subscription may have missed events `since` this time. `number` identifies the gap."""
 
     number: Number
     since: Time
@@ -35,7 +39,8 @@ class Gap(Struct, frozen=True, kw_only=True):
 class EndGap(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """POST /v1/subscriptions/{subscription_id}/gap/end. A later gap than that with this number stays.
 
-    `fetched` says whether its events were fetched or given up.
+    `fetched` says whether its events were fetched or given up. Giving them up needs events:manage, and discards the
+    deliveries that are held for a replay.
     """
 
     number: Number
@@ -54,7 +59,8 @@ class ReplayPage(Page, frozen=True, kw_only=True):
     """GET /v1/subscriptions/{subscription_id}/events. A page can be empty although more follow.
 
     `examined` counts the deliveries or tasks behind this page. The first page has their `total`, which stops at a
-    limit. Retention has removed tasks that finished up to `removed_until`. `gap` is there until it is ended.
+    limit. Retention has removed tasks that finished up to `removed_until`. `gap` is that of a closing, and `earlier`
+    that of the results from before the subscription. Each is there until it is ended.
     """
 
     entries: list[ReplayEntry]
@@ -62,6 +68,7 @@ class ReplayPage(Page, frozen=True, kw_only=True):
     total: int | UnsetType = UNSET
     removed_until: Time | UnsetType = UNSET
     gap: Gap | UnsetType = UNSET
+    earlier: Gap | UnsetType = UNSET
 
 
 class ReadEvents(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -3,6 +3,9 @@
 A **gap** is the time for which a receiver's subscription was closed. It has the events without a delivery since then,
 and the *missed* deliveries, which the closing has discarded. It lasts until a consumer ends it.
 
+The results from before a subscription's creation are its **earlier** gap, which is listed and ended apart. It is only
+recorded if the application had such results.
+
 0.12.0 did not reopen a subscription, but created another one. That one **continues** the closed one. Its gap begins
 with the creation of the closed one, because it has no record of what that one has acknowledged.
 """
@@ -23,6 +26,7 @@ CLOSE: Final = "subscription.close"
 REOPEN: Final = "subscription.reopen"
 CONTINUE: Final = "subscription.continue"
 END_GAP: Final = "subscription.end_gap"
+END_EARLIER: Final = "subscription.end_earlier"
 DISCARD: Final = "deliveries.discard"
 
 
@@ -40,6 +44,8 @@ class GapKind(StrEnum):
     CLOSED = "CLOSED"
     REPLACED = "REPLACED"
     """The subscription continues the one with the gap's `closed_id`."""
+    EARLIER = "EARLIER"
+    """The subscription did not exist yet."""
 
 
 class Ending(StrEnum):
@@ -72,10 +78,23 @@ class OpenGap(NamedTuple):
 
 
 def open_gap(gaps: Sequence[Gap]) -> OpenGap | None:
-    """Return the gaps that nobody has ended, as one."""
-    if not (unended := [gap for gap in gaps if gap.ended_at is None]):
+    """Return the gaps of closings that nobody has ended, as one."""
+    if not (unended := [gap for gap in of_closings(gaps) if gap.ended_at is None]):
         return None
     return OpenGap(max(gap.number for gap in unended), min(gap.missed_since for gap in unended))
+
+
+def of_closings(gaps: Sequence[Gap]) -> list[Gap]:
+    return [gap for gap in gaps if gap.kind is not GapKind.EARLIER]
+
+
+def earlier_gap(gaps: Sequence[Gap]) -> Gap | None:
+    return next((gap for gap in gaps if gap.kind is GapKind.EARLIER), None)
+
+
+def first_missed_at(gaps: Sequence[Gap]) -> datetime:
+    """Return the time before which an event without a delivery is an earlier one. Later, a closing has caused that."""
+    return min((gap.missed_since for gap in of_closings(gaps)), default=datetime.max)  # noqa: DTZ901
 
 
 def gap_start(

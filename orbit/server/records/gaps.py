@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.statement import Statement
 from orbit.server.decide.gap import Ending, Gap, GapKind
 from orbit.server.records import previous_release
-from orbit.server.records.tables import removed_deliveries, subscription_gaps, subscriptions
+from orbit.server.records.tables import removed_deliveries, subscription_gaps, subscriptions, tasks
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -32,6 +32,11 @@ COPY_REMOVED: Final = Statement(
     ("subscription_id", "closed_id"),
 )
 """Retention keeps about a hundred such rows for each subscription."""
+OLDEST_IN_STATE: Final = Statement(
+    f"SELECT updated_at FROM {tasks} FORCE INDEX (ix_tasks_listed) WHERE queue_id = %s AND application_id = %s"
+    " AND state = %s ORDER BY queue_id, application_id, state, updated_at LIMIT 1",
+    ("queue_id", "application_id", "state"),
+)
 
 
 async def read_gaps(tx: Transaction, subscription_id: str) -> list[Gap]:

@@ -24,7 +24,7 @@ from sqlalchemy import func, literal_column
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import format_time, parse_time
-from orbit.server.decide.gap import CLOSE, CONTINUE, DISCARD, END_GAP, REOPEN, Gap, GapKind, LastClosing
+from orbit.server.decide.gap import CLOSE, CONTINUE, DISCARD, END_GAP, REOPEN, Gap, GapKind, LastClosing, of_closings
 from orbit.server.records.tables import audit, subscriptions
 
 if TYPE_CHECKING:
@@ -85,7 +85,8 @@ async def adopt_gaps(tx: Transaction, subscription_id: str, stored: Sequence[Gap
         if action in _KINDS:
             gaps.setdefault(number, Gap(number, _KINDS[action], _time(details["since"]), at, details.get("closed_id")))
         elif action == END_GAP:
-            ended = [gap for gap in gaps.values() if gap.ended_at is None and gap.number <= details["gap"]]
+            unended = [gap for gap in of_closings(list(gaps.values())) if gap.ended_at is None]
+            ended = [gap for gap in unended if gap.number <= details["gap"]]
             gaps |= {gap.number: gap._replace(ended_at=at) for gap in ended}
     return list(gaps.values())
 

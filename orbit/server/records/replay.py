@@ -63,6 +63,8 @@ The last column says whether each is listed. A held one still belongs to the sou
 """
 HELD: Final = _deliveries(((0, "PENDING"), (1, "PENDING"), (1, "LEASED")), _IS_HELD)
 MISSED: Final = _deliveries(((0, "DISCARDED"),), f"(d.updated_at >= %s AND {_IS_MISSED})", "gap_since")
+GIVEN_UP: Final = _deliveries(((0, "DISCARDED"),), f"(IFNULL(d.updated_at < %s, 1) AND {_IS_MISSED})", "gap_since")
+"""The missed deliveries of gaps that have ended."""
 TASKS: Final = Statement(
     " UNION ALL ".join(
         f"(SELECT updated_at, task_id FROM {_TASKS} AND state = '{state}'"
@@ -96,11 +98,11 @@ COUNT_TASKS: Final = Statement(
 )
 OF_TASKS: Final = Statement(
     "SELECT e.event_id, e.occurred_at, d.delivery_id, d.state, e.task_id,"
-    f" d.state IS NULL OR d.state = 'DISCARDED' OR {_IS_HELD} FROM {_EVENTS.format('uq_events_version')}"
+    f" d.state IS NULL OR d.state = 'DISCARDED' OR {_IS_HELD}, d.updated_at FROM {_EVENTS.format('uq_events_version')}"
     f" WHERE {_VISIBLE} AND e.task_id IN (%s) ORDER BY e.task_id, e.task_version LIMIT %s",
     (*_VIEWER, "task_ids", "most"),
 )
-"""The last column says whether only a replay brings the event: it has no delivery, or a missed or held one."""
+"""The sixth column says whether only a replay brings the event: it has no delivery, or a missed or held one."""
 SIZES: Final = Statement(
     f"SELECT e.event_id, LENGTH(e.event) FROM {_EVENTS.format('PRIMARY')} WHERE {_VISIBLE} AND e.event_id IN (%s)",
     (*_VIEWER, "event_ids"),

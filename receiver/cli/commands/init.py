@@ -21,7 +21,7 @@ from receiver.core.command.run import (
 from receiver.core.explanations import explain_error
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.records.migrate import migrate
-from receiver.core.restore.gap import end_gap_if_empty
+from receiver.core.restore.gap import end_empty, read_reports
 from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
 from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.core.setup.node import check_node
@@ -106,10 +106,10 @@ def _subscribe(settings: Settings) -> None:
         print_stderr(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
     if advice := window_advice(subscription):
         print_stderr(advice)
-    if not os.environ.get(HANDLER_VARIABLE, "").strip():
+    if not _is_handler_set():
         _advise(
-            "to update your own tables, set RECEIVER_HANDLER before you start the receiver: a handler is not called for"
-            " results that are already stored"
+            "to update your own tables, set RECEIVER_HANDLER before you start the receiver: results that are stored"
+            " without it only reach it with `receiver replay --unhandled`"
         )
     if other_receivers := run_or_exit(list_other_receivers(settings)):
         print_stderr(
@@ -128,22 +128,28 @@ async def _subscribe_with_database(settings: Settings) -> Subscription:
 
 
 async def _say_what_was_missed(settings: Settings, subscription: Subscription) -> bool:
-    """Return whether the subscription has a gap, about which the operator should decide first."""
+    """Return whether the subscription has missed results, about which the operator should decide first."""
     if closed := await find_first_closed(settings, subscription):
         print_stderr(
             f"this is a new subscription, because the closed one, {closed.subscription_id}, has another database."
             " Results from before now are neither delivered nor checked after a restore. To fetch those of this"
             " application, with the permission tasks:read, run:"
-            f" receiver replay --since {closed.created_at}"
+            f" receiver replay --earlier --since {closed.created_at}"
         )
     try:
         async with connect_orbit_and_database(settings, "receiver-init") as (client, lane):
-            gap = await end_gap_if_empty(client, lane, settings.scope, subscription.subscription_id)
+            subscription_id, has_handler = subscription.subscription_id, _is_handler_set()
+            reports = await read_reports(client, lane, settings.scope, subscription_id, has_handler=has_handler)
+            reports = await end_empty(client, subscription_id, reports)
     except (HTTPError, NotCommitted) as error:
         # Subscribing needs neither events:read nor SELECT.
         if subscription.binding:
             print_stderr(f"it is not known whether results were missed: {explain_error(error)}; see: receiver status")
         return False
-    if gap is not None:
-        print_stderr(f"warning: {gap.title}. Decide before you start the receiver. {gap.advice} {gap.command}")
-    return gap is not None
+    for report in reports:
+        print_stderr(f"warning: {report.title}. Decide before you start the receiver. {report.advice} {report.command}")
+    return bool(reports)
+
+
+def _is_handler_set() -> bool:
+    return bool(os.environ.get(HANDLER_VARIABLE, "").strip())

@@ -32,7 +32,7 @@ from receiver.core.repair.verify.examine import find_faults
 from receiver.core.repair.verify.orbit_comparison import compare_inbox, compare_outbox
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.repair.verify.rules import Fault, Problem, Scope
-from receiver.core.restore.gap import read_gap
+from receiver.core.restore.gap import MissedKind, find_missed
 from receiver.core.restore.loss import LossCheck
 from receiver.core.settings import load_dsn, warn_of_weak_tls
 from receiver.core.setup.senders import describe_other_senders, read_other_senders
@@ -100,8 +100,9 @@ async def _find_all_faults(
                 loss_check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
                 async for faults in compare_inbox(client, settings.subscription_id, reader, scope, loss_check):
                     yield scope, faults
-                gap = await read_gap(client, lane, scope._asdict(), settings.subscription_id)
-                if gap is not None and not gap.is_empty:
+                for gap in await find_missed(client, lane, settings):
+                    if gap.kind is MissedKind.UNHANDLED:
+                        continue  # the inbox has those
                     problem = Problem.NOT_STORED if gap.missed else Problem.NOT_COMPARED
                     yield scope, [Fault(problem, f"{gap.title}; see: receiver status")]
                 if other_senders := await read_other_senders(lane, settings):  # their tasks would look lost

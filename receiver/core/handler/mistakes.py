@@ -72,8 +72,8 @@ _TEXTS: Final = {
     MistakeKind.LEFT_OUT: (
         "After `receiver bind`, the receiver has run for a while without your handler",
         (
-            "Results of that time are stored without your rows. To add these, run `receiver reprocess` with a function"
-            " that skips the rows that exist."
+            "Results of that time are stored without your rows. To add these, run `receiver reprocess --idempotent`"
+            " with a function that skips the rows that exist."
         ),
     ),
 }

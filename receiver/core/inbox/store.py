@@ -285,6 +285,25 @@ class Store:
             await self._call_handler(calls, transaction, for_handler, outdated)
         return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
 
+    async def handle_stored(self, events: Sequence[Event], calls: HandlerCalls, transaction: Transaction) -> int:
+        """Call the handler for events that were stored without one. Return how many are not outdated.
+
+        The caller must lock their views, and record in this transaction that the handler has had them. Raises
+        HandlerFailed and NotCommitted.
+        """
+        checks, earlier_names = self._admit.begin(transaction), self._earlier_names()
+        related = [event for event in events if may_have_relatives(event)]
+        ranking = self._rank_in_families(related, earlier_names, frozenset())
+        answers = await transaction.together(*ranking, *checks)
+        self._admit.judge(answers[len(ranking) :], ())
+        highest = dict(answers[len(ranking) - 1].rows) if ranking else {}
+        outdated = self._find_outdated(related, earlier_names, highest)
+        try:
+            await self._call_handler(calls, transaction, events, outdated)
+        except _Conflicts as unknown:
+            raise next(iter(unknown.args[0].values())) from None
+        return len(events) - len(outdated)
+
     def _rank_in_families(
         self, events: Sequence[Event], earlier_names: Sequence[str], succeeded_tasks: Set[str]
     ) -> list[BoundStatement]:

@@ -21,6 +21,7 @@ from receiver.core.observe.failure_problems import (
     quarantine_problem,
 )
 from receiver.core.observe.unanswered import Unanswered
+from receiver.core.records.quarantine import MAX_EVENTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -60,11 +61,13 @@ def find_problems(
     quarantined: int | None = None,
     missing: int | None = None,
     gone: int = 0,
-    gap: GapReport | None = None,
+    missed: Iterable[GapReport] = (),
+    taken_back: int = 0,
     doubt_s: float = 0.0,
     storing: bool = False,
     mistakes: Iterable[RecordedMistake] = (),
     paused: bool = False,
+    rebuild: Problem | None = None,
     of_features: Iterable[Problem] = (),
     has_plain_handler: bool = False,
 ) -> list[Problem]:
@@ -76,16 +79,21 @@ def find_problems(
     quarantined   the number of events that wait in the quarantine
     missing       the number of acknowledged events that the database does not have
     gone          the number of lost events that Orbit has removed too, so that they cannot be replayed
-    gap           what the subscription has missed while it was closed
+    missed        the results that the handler has not had, and that only a replay brings
+    taken_back    the number of discarded results for which an operator has asked for a retry, up to MAX_EVENTS
     doubt_s       the age of the oldest unconfirmed COMMIT
     storing       whether an event was stored a moment ago
     mistakes      recorded misuses that can double or lose rows, such as a handler's write outside of its transaction
     paused        whether a receiver waits for the end of a restore
+    rebuild       the problem of a rebuild that has not finished, for which the receivers wait
     of_features   the problems that features have found
 
     With `has_plain_handler`, the handler is known not to be an App, so the advice does not mention `exactly_once`.
     """
     problems = [_PAUSED] if paused else []
+    if rebuild is not None:
+        problems.append(rebuild)
+        checks = {name: text for name, text in checks.items() if name not in {"database", "outage"}}  # it causes these
     problems += _readiness_problems(checks, database)
     problems += [_mistake_problem(mistake) for mistake in mistakes]
 
@@ -110,10 +118,11 @@ def find_problems(
     if refused and not handler_failure and not paused:
         problems.append(quarantine_problem(refused, failed.uncounted, restored=bool(missing)))
     is_closed = not isinstance(backlog, Unanswered) and backlog.is_closed
-    if gap is not None and not (gap.is_empty or paused or is_closed):  # it cannot be fetched then
-        problems.append(Problem(source="Orbit", title=gap.title, advice=gap.advice, command=gap.command, urgent=True))
+    problems += () if paused or is_closed else map(_missed_problem, missed)  # they cannot be fetched then
     if gone:
         problems.append(_lost_events_problem(gone))
+    if taken_back and not paused:
+        problems.append(_taken_back_problem(taken_back))
     problems += of_features
 
     if isinstance(backlog, Unanswered):
@@ -125,7 +134,7 @@ def find_problems(
         # Old waiting deliveries are only reported if no problem above explains why results are not stored. The check
         # "worker" is about running tasks, so its failure does not. `stopped` does: Orbit then sends nothing at all.
         is_unready = any(text for name, text in checks.items() if name != "worker")
-        is_explained = paused or bool(database) or is_unready or backlog.stopped
+        is_explained = paused or bool(database or rebuild or missing or gone) or is_unready or backlog.stopped
         problems += _waiting_deliveries_problems(
             backlog, subscription_id, refused, is_explained=is_explained, storing=storing
         )
@@ -151,6 +160,22 @@ def _missing_events_problem(count: int, *, has_refused: bool) -> Problem:
         command="receiver replay --missing",
         section="ReceiverEventsMissing",
         urgent=True,
+    )
+
+
+def _missed_problem(report: GapReport) -> Problem:
+    source = "database" if report.number is None else "Orbit"
+    return Problem(source=source, title=report.title, advice=report.advice, command=report.command, urgent=True)
+
+
+def _taken_back_problem(count: int) -> Problem:
+    """Orbit has discarded their deliveries, so no other check sees that they wait."""
+    many = f"{'At least ' if count >= MAX_EVENTS else ''}{count:,} results that were taken back wait"
+    return Problem(
+        source="receiver",
+        title=f"{'1 result that was taken back waits' if count == 1 else many} for a receiver",
+        advice="A running receiver begins with them within seconds, unless the subscription is paused. If none runs,"
+        " start one with your handler, or a worker if it stores your results.",
     )
 
 

@@ -32,9 +32,11 @@ from receiver.core.observe.problems import RECENTLY_STORED_S, find_problems
 from receiver.core.observe.unanswered import Unanswered, reason_if_unanswered
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.fence import is_paused
+from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.records.queries import Queries
+from receiver.core.repair.reprocess.report import rebuild_problem
 from receiver.core.restore.deliveries import discarded_in_orbit
-from receiver.core.restore.gap import read_gap
+from receiver.core.restore.gap import find_missed
 from receiver.core.restore.loss import LossCheck
 from receiver.core.settings import ConsumeSettings
 from receiver.core.setup.names import read_other_receivers
@@ -119,6 +121,7 @@ class Symptoms(TypedDict):
 
     mistakes: list[RecordedMistake]
     paused: bool
+    rebuild: Problem | None
     has_plain_handler: bool
 
 
@@ -127,6 +130,7 @@ async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: fl
     return Symptoms(
         mistakes=[] if settings.inbox_only else await read_mistakes(lanes, settings),
         paused=not settings.inbox_only and bool(await is_paused(lanes, settings.scope)),
+        rebuild=None if settings.inbox_only else await rebuild_problem(lanes, settings.scope),
         has_plain_handler=settings.handler is not None and features.app_for(settings.handler) is None,
     )
 
@@ -191,9 +195,9 @@ async def run_survey(
     )
     if "missing_unknown" in fields:
         examination.unanswered.append(f"missing events: {fields['missing_unknown']}")
-    gap = None
+    missed = None
     if loss_check is not None and not isinstance(missing_fields, Unanswered):
-        gap = await examination.ask("missed results", read_gap(client, lanes, settings.scope, settings.subscription_id))
+        missed = await examination.ask("missed results", find_missed(client, lanes, settings))
     database_problem = reason_if_unanswered(database)
     for feature in () if settings.inbox_only else features.installed():
         if database_problem is None:
@@ -206,7 +210,7 @@ async def run_survey(
         quarantined=fields.get("quarantined"),
         missing=fields.get("missing_at_least"),
         gone=deletion_fields.get("gone_at_least", 0),
-        gap=gap,
+        missed=missed or (),
         doubt_s=doubt_s,
         of_features=examination.problems,
         **symptoms,
@@ -277,6 +281,8 @@ async def _read_database_fields(
             with suppress(OrbitError):  # the query for the backlog reports this error
                 open_ids -= await discarded_in_orbit(client, settings.subscription_id, open_ids)
         fields["quarantined"] = len(open_ids)
+        taken_back = await quarantine.list_discarded(None, MAX_EVENTS, only_requested=True)
+        fields[SYMPTOMS_KEY]["taken_back"] = len(taken_back)
     oldest, newest = await queries.time_range()
     if not is_brief:
         (fields["stored_last_24_h"],) = await queries.count_stored([(tables.now - DAY, tables.now + DAY)])

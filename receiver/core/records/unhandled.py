@@ -11,7 +11,7 @@ The functions run in the caller's transaction. Those that write lock `SINCE_NOTE
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -23,7 +23,7 @@ from receiver.core.records.schema import TASK_OF_EVENT
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from orbit.mysql.transaction import Transaction
+    from orbit.mysql.transaction import BoundStatement, Transaction
 
 SINCE_NOTE: Final = "unhandled_since"
 """Names the beginning of the open period. It is empty if there is none."""
@@ -66,10 +66,37 @@ class Period(msgspec.Struct):
 
 
 class Remaining(msgspec.Struct):
-    """What a handler has yet to get: the results of the `periods`, and the events for which it has `failed`."""
+    """What a handler has yet to get: the results of the `periods`, and the events for which it has `failed`.
+
+    `failed_since` is when the first of those was stored.
+    """
 
     periods: list[Period] = []
     failed: list[str] = []
+    failed_since: datetime | None = None
+
+    @property
+    def since(self) -> datetime:
+        """A time before all the results. There must be some."""
+        return ((self.failed and self.failed_since) or self.periods[0].at).replace(tzinfo=UTC)
+
+    def has(self, accepted_at: datetime, event_id: str) -> bool:
+        return event_id in self.failed or any(period.has(accepted_at, event_id) for period in self.periods)
+
+    def take(self, accepted_at: datetime, event_id: str, *, has_failed: bool) -> bool:
+        """Remove a failed result, or the next one of its period, unless it `has_failed`. Return whether it was here."""
+        if event_id in self.failed:
+            if not has_failed:
+                self.failed.remove(event_id)
+            return True
+        period = next((period for period in self.periods if period.has(accepted_at, event_id)), None)
+        if period is None:
+            return False
+        period.at, period.after = accepted_at, event_id
+        if has_failed:
+            self.failed_since = self.failed_since if self.failed else accepted_at
+            self.failed.append(event_id)
+        return True
 
 
 async def is_noted(tx: Transaction, scope: Mapping[str, str], *, has_handler: bool) -> bool:
@@ -112,8 +139,11 @@ async def count(tx: Transaction, scope: Mapping[str, str], remaining: Remaining,
 
 
 async def give_up(tx: Transaction, scope: Mapping[str, str]) -> None:
-    if await state.setdefault(tx, scope, SINCE_NOTE, ""):
-        await state.write(tx, scope, SINCE_NOTE, (await tx.fetch(NOW))[0][0].isoformat())
+    is_known = await state.read(tx, scope, SINCE_NOTE) is not None
+    since = _time(await state.setdefault(tx, scope, SINCE_NOTE, ""))
+    since, until = await previous_release.adopt_period(tx, scope, since, is_known=is_known)
+    ((now,),) = await tx.fetch(NOW)
+    await state.write(tx, scope, SINCE_NOTE, now.isoformat() if since and not until else "")
     await write_closed(tx, scope, Remaining())
 
 
@@ -128,6 +158,10 @@ async def read_closed(tx: Transaction, scope: Mapping[str, str]) -> Remaining:
 
 async def write_closed(tx: Transaction, scope: Mapping[str, str], remaining: Remaining) -> None:
     await state.write(tx, scope, _REMAINING_NOTE, msgspec.json.encode(remaining).decode())
+
+
+def witness_of(scope: Mapping[str, str]) -> BoundStatement:
+    return state.witness_of(scope, _REMAINING_NOTE)
 
 
 def _time(text: str | None) -> datetime | None:

@@ -14,6 +14,7 @@ watch             repeats the check for lost events while a receiver runs
 recovery          what that receiver does before each check, and after a loss
 replay            reads events from Orbit again, and stores those that are missing
 adoption          has Orbit record replayed events that it did not owe this receiver
-gap               finds what the subscription has missed while it was closed
+gap               finds the results that the handler has not had, and that only a replay brings
+unhandled         passes it those that were stored while it was not set
 deliveries        reads and records deliveries and their events in Orbit
 """

@@ -7,14 +7,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
-from orbit.runtime.logs import get_logger
-from receiver.core.handler.mistake_rows import write_mistakes
-from receiver.core.handler.mistakes import Mistake, MistakeKind
 from receiver.core.records import state
 from receiver.core.setup import same_handler
 from receiver.core.setup.binding import claim_handler
@@ -26,8 +21,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.core.settings import ConsumeSettings, Settings
-
-_log: Final = get_logger("receiver.observe.mistakes")  # users' filters know this name
 
 
 async def record_configured_handler(
@@ -64,11 +57,3 @@ async def find_receivers_with_same_handler(
     """Return the other names that have had this handler here, also closed ones. Raises NotCommitted. Safe to cancel."""
     find = partial(same_handler.find_others, settings=settings, earlier_names=earlier_names)
     return await lane.read(find, budget_s=state.CALL_TIMEOUT_S)
-
-
-async def record_configuration_mistake(lane: Lane, settings: ConsumeSettings, kind: MistakeKind) -> None:
-    """Log a mistake in the configuration, and record it under this receiver's name."""
-    mistake = Mistake(kind, settings.handler_name)
-    _log.error("handler mistake", reason=mistake.title, todo=mistake.advice)
-    values = {mistake: msgspec.json.encode([*mistake, ""]).decode()}
-    await lane.run(partial(write_mistakes, settings.scope, values), budget_s=state.CALL_TIMEOUT_S)

@@ -118,13 +118,6 @@ async def find_first_closed(settings: Settings, current: Subscription) -> Subscr
     return next((found for found in bound if found.closed), None)
 
 
-async def list_closed_receivers(client: OrbitClient) -> set[str]:
-    """Return the names that only have closed subscriptions, as far as the credential may see. Raises OrbitError."""
-    page = await _list_visible_subscriptions(client)
-    closed = {found.binding.name for found in page.subscriptions if found.closed and found.binding}
-    return closed - set(_receiver_names(page, client.credentials.queue_id).values())
-
-
 async def _list_visible_subscriptions(client: OrbitClient) -> SubscriptionPage:
     """Subscribing does not need the permission events:read, so it must not fail for lack of it."""
     try:

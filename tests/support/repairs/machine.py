@@ -33,7 +33,7 @@ CHANGED = "other arguments than Orbit has"
 class Repairs(RuleBasedStateMachine):
     def __init__(self, scene):
         super().__init__()
-        scene.reset()
+        scene.reset(earlier=None)
         self.scene = scene
         self.expected = set()
         """The keys of the results that Orbit has, or has had and removed, for this receiver."""
@@ -41,8 +41,10 @@ class Repairs(RuleBasedStateMachine):
         self.removed = self.orbit_went_back = self.went_back = False
         self.restarts = 0
 
-    @initialize(number=st.integers(1, 3))
-    def begin(self, number):
+    @initialize(number=st.integers(1, 3), fetches_earlier=st.booleans())
+    def begin(self, number, fetches_earlier):
+        self.scene.run("replay" if fetches_earlier else "dismiss", "--earlier")
+        self.expected.update(EARLIER if fetches_earlier else ())
         self.results(number, consume=True)
         self.backup()
         self.backup_orbit()
@@ -175,9 +177,7 @@ class Repairs(RuleBasedStateMachine):
 
     @rule(option=st.sampled_from(["--missing", "--all", "--since=1h"]))
     def replay(self, option):
-        before = self.scene.rows()
         self.scene.run("replay", option)
-        self.expected.update(self.scene.rows().keys() - before.keys() & set(EARLIER))
 
     def teardown(self):
         if sys.exception() is not None:

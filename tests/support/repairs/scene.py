@@ -35,7 +35,16 @@ TABLES = (
     "INSERT INTO wallet VALUES (0)",
 )
 """The wallet is the last table of a dump. While it is empty, a credit is lost without an error."""
-PLATFORM = ("tasks", "events", "deliveries", "operations", "subscriptions", "queue_removals", "removed_deliveries")
+PLATFORM = (
+    "tasks",
+    "events",
+    "deliveries",
+    "operations",
+    "subscriptions",
+    "subscription_gaps",
+    "queue_removals",
+    "removed_deliveries",
+)
 EARLIER = ("earlier-1", "earlier-2")
 """The keys of results from before the subscription."""
 DEADLINE_S = 60
@@ -125,11 +134,14 @@ class Scene:
         self.ours = Database(database.admin, stack)
         self._fresh = self.orbit.dump(), self.ours.dump()
 
-    def reset(self):
+    def reset(self, earlier="dismiss"):
+        """`earlier` is the command that decides about the results from before the subscription, if any."""
         for database, dump in zip((self.orbit, self.ours), self._fresh, strict=True):
             database.restore(dump)
         self.variables["RECEIVER_NAME"] = "a"
         failing.clear()
+        if earlier:
+            assert self.run(earlier, "--earlier").exit_code == 0
 
     def run(self, *words):
         """Run a command of `receiver` in this process. A single word is split."""

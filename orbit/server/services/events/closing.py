@@ -12,12 +12,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.http.closing import Closing
+from orbit.protocol.http.permissions import Permission
 from orbit.server.decide.gap import CLOSE
 from orbit.server.records import closing as sql
 from orbit.server.records import previous_release
 from orbit.server.records.deliveries import LOCK_SUBSCRIPTION, MISS
 from orbit.server.records.retention import OPEN_SINCE
 from orbit.server.services import audit
+from orbit.server.services.access import require
 from orbit.server.services.events import gaps
 from orbit.server.services.events.subscriptions import CREATE, create, load, shown
 from orbit.server.wake import closed_key, subscription_key
@@ -92,11 +94,20 @@ async def create_or_reopen(
 async def end_gap(platform: Platform, caller: Caller, subscription_id: str, request: EndGap) -> Subscription:
     """Stop reporting a gap, and record how it ended and who said so. Raises and repeats like `close`."""
 
+    async def discard_held(after: int, tx: Transaction) -> int | None:
+        await load(tx, caller, subscription_id, lock=True)
+        return await gaps.discard_held(tx, caller, subscription_id, request.number, after)
+
     async def work(tx: Transaction) -> SubscriptionRow:
         row = await load(tx, caller, subscription_id, lock=True)
-        await gaps.end(tx, caller, subscription_id, request)
+        await gaps.end(tx, caller, row, request)
         return row
 
+    if request.fetched is False:
+        require(caller, Permission.EVENTS_MANAGE)
+        after: int | None = 0
+        while after is not None:  # first, so that the gap is still reported after an interruption
+            after = await platform.write(partial(discard_held, after))
     return shown(await platform.write(work))
 
 

@@ -3,23 +3,31 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
+from orbit.protocol.events.event import RESULT_EVENT_TYPES, STATE_OF
+from orbit.protocol.http.replay import EARLIER_GAP
 from orbit.server.decide import gap as decide
 from orbit.server.decide.gap import Ending, Gap, GapKind
 from orbit.server.records import gaps as sql
 from orbit.server.records import previous_release, subscriptions
-from orbit.server.records.deliveries import CLOCK
+from orbit.server.records.deliveries import CLOCK, DISCARD
+from orbit.server.records.replay import HELD
 from orbit.server.services import audit
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.http.replay import EndGap
-    from orbit.protocol.http.tasks import ReceiverIdentity
+    from orbit.protocol.http.tasks import EventType, ReceiverIdentity
     from orbit.server.records.subscriptions import SubscriptionRow
     from orbit.server.services.caller import Caller
+
+DISCARD_PAGE: Final = 100
+"""Each discard writes an entry of the audit."""
 
 
 async def read_own(tx: Transaction, caller: Caller) -> list[SubscriptionRow]:
@@ -40,6 +48,17 @@ async def find_closed(tx: Transaction, caller: Caller, key: str, receiver: Recei
             if closing.operation_key == key:
                 return row.subscription_id
     return None
+
+
+async def note_earlier(
+    tx: Transaction, caller: Caller, subscription_id: str, event_types: Sequence[EventType], created_at: datetime
+) -> None:
+    """Record the earlier gap of a new subscription, if the application has results. The queue must be locked."""
+    owner = {"queue_id": caller.queue_id, "application_id": caller.application_id}
+    states = [STATE_OF[event_type] for event_type in event_types if event_type in RESULT_EVENT_TYPES]
+    times = [at for state in states for (at,) in await tx.fetch(sql.OLDEST_IN_STATE, {**owner, "state": state})]
+    if times:
+        await sql.write_gap(tx, subscription_id, Gap(EARLIER_GAP, GapKind.EARLIER, min(times), created_at))
 
 
 async def reopen(
@@ -77,18 +96,54 @@ async def continue_closed(tx: Transaction, caller: Caller, row: SubscriptionRow)
         await tx.execute(subscriptions.SET_EARLIER_NAMES, {"id": row.subscription_id, "earlier_names": " ".join(names)})
 
 
-async def end(tx: Transaction, caller: Caller, subscription_id: str, request: EndGap) -> None:
-    """End the open gaps of a locked subscription, unless one has begun since the caller has looked."""
+async def discard_held(tx: Transaction, caller: Caller, subscription_id: str, number: int, after: int) -> int | None:
+    """Discard the held deliveries of a gap on one page, so that what a replay has left is not sent after giving up.
+
+    The subscription must be locked. Return where the next page begins, or None.
+    """
     gaps = await sql.read_gaps(tx, subscription_id)
-    if (newest := decide.open_gap(gaps)) is None or newest.number != request.number:
+    if not _can_end(gaps, number):
+        return None
+    rows = await tx.fetch(HELD, {"subscription_id": subscription_id, "number": after, "page": DISCARD_PAGE})
+    first_missed_at = decide.first_missed_at(gaps)
+    held = {
+        delivery_no: delivery_id
+        for _, occurred_at, delivery_id, delivery_no, is_held in rows
+        if is_held and (occurred_at < first_missed_at) == (number == EARLIER_GAP)
+    }
+    if held:
+        await tx.execute(DISCARD, {"delivery_nos": list(held)})
+    for delivery_id in held.values():
+        await audit.note(tx, caller, decide.DISCARD, delivery_id, {"gap": number})
+    return int(rows[-1][3]) if len(rows) == DISCARD_PAGE else None
+
+
+async def end(tx: Transaction, caller: Caller, row: SubscriptionRow, request: EndGap) -> None:
+    """End the earlier gap of a locked subscription, or its others unless one has begun since the caller has looked."""
+    subscription_id = row.subscription_id
+    gaps = await sql.read_gaps(tx, subscription_id)
+    if not _can_end(gaps, request.number):
         return
     ending = None if request.fetched is UNSET else Ending.FETCHED if request.fetched else Ending.GIVEN_UP
-    details = previous_release.ending_details(newest.number) | ({"ending": ending.value} if ending else {})
-    await audit.note(tx, caller, decide.END_GAP, subscription_id, details)
+    details = {"ending": ending.value} if ending else {}
+    if request.number == EARLIER_GAP:
+        # Releases up to 0.13.0 have not recorded it, but its results can be given up all the same.
+        to_end = [decide.earlier_gap(gaps) or Gap(EARLIER_GAP, GapKind.EARLIER, row.created_at, row.created_at)]
+        await audit.note(tx, caller, decide.END_EARLIER, subscription_id, details)
+    else:
+        to_end = [gap for gap in decide.of_closings(gaps) if gap.ended_at is None]
+        await audit.note(
+            tx, caller, decide.END_GAP, subscription_id, {**previous_release.ending_details(request.number), **details}
+        )
     ((now,),) = await tx.fetch(CLOCK)
-    for gap in gaps:
-        if gap.ended_at is None:
-            await sql.write_gap(tx, subscription_id, gap._replace(ended_at=now, ending=ending))
+    for gap in to_end:
+        await sql.write_gap(tx, subscription_id, gap._replace(ended_at=now, ending=ending))
+
+
+def _can_end(gaps: Sequence[Gap], number: int) -> bool:
+    if number == EARLIER_GAP:
+        return (earlier := decide.earlier_gap(gaps)) is None or earlier.ended_at is None
+    return (newest := decide.open_gap(gaps)) is not None and newest.number == number
 
 
 async def _begin(

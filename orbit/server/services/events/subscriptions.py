@@ -93,6 +93,7 @@ async def create(
             row = {"subscription_id": subscription_id, **owner, "queue_id": request.queue_id, **settings}
             initial = {"enabled": True, "created_at": now, "updated_at": now}
             await tx.execute(sql.INSERT, dict.fromkeys(sql.INSERT.names) | row | initial)
+            await gaps.note_earlier(tx, caller, subscription_id, types, now)
         elif (closed := await load(tx, caller, closed_id, lock=True)).closed:
             await gaps.reopen(tx, caller, closed, settings, platform.limits.transaction_s)
         await tx.execute(queues.COUNT_SUBSCRIPTION, {"id": request.queue_id})

@@ -25,7 +25,8 @@ _QUERY: Final = (
     Query.choice(
         "source",
         ReplaySource,
-        "Acknowledged events (the default), all since the subscription, its gap, or with tasks:read earlier ones.",
+        "Acknowledged events (the default), all since the subscription, its gap, those of ended gaps, or with"
+        " tasks:read earlier ones.",
     ),
     Query(
         name="since",
@@ -80,7 +81,8 @@ REPLAY: Final = (
         method="POST",
         path="/v1/subscriptions/{subscription_id}/gap/end",
         name="endGap",
-        summary="Stop listing the events that the subscription has missed while it was closed.",
+        summary="Stop listing the events that the subscription has missed.",
+        description="The number 0 stands for those from before its creation. Giving them up also needs events:manage.",
         permission=Permission.EVENTS_CONSUME,
         handler=lambda call: closing.end_gap(call.platform, call.caller, call.id, call.request),
         request=EndGap,

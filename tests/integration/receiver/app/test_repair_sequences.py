@@ -112,11 +112,13 @@ def test_another_subscription_cannot_take_an_earlier_name(shop, monkeypatch):
 
 
 def test_results_from_before_the_subscription_come_back_too(shop):
+    shop.reset(earlier=None)
     keys, backup = handled(shop, 1), shop.ours.dump()
     failing.add(EARLIER[0])
-    assert shop.run("replay --all").stdout.startswith("applied=1 stale=0 refused=1 duplicate=1 ")
+    assert shop.run("replay --earlier").stdout.startswith("applied=1 stale=0 refused=1 ")
     failing.clear()
     assert shop.run("quarantine retry --all").exit_code == 0
+    assert shop.problems() == []
     shop.ours.restore(backup)
     assert "at least 2" in shop.problems()[0]
     assert_repaired(shop, *keys, *EARLIER)

@@ -84,7 +84,7 @@ async def test_a_closed_receiver_ends_and_its_name_can_subscribe_again(variables
     async with ReceiverProcess("consume", variables=variables):
         await cancelled_task(api)
         await stored(receiver, "audit", 2)
-        (replayed,) = await ran("replay --all", variables=variables)
+        (replayed,) = await ran("replay --gap", variables=variables)
         assert replayed.code == 0, replayed
         await stored(receiver, "audit", 3)
         status, verify = await ran("status", "verify", variables=variables)

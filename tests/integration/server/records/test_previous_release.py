@@ -98,7 +98,8 @@ async def test_both_see_the_same_gaps(turn, shop, client, old, result, platform_
 
     query = (
         "SELECT closed_at IS NOT NULL, closed_key, kind, closed_id, ended_at IS NOT NULL FROM subscriptions"
-        " JOIN subscription_gaps USING (subscription_id) WHERE subscription_id IN (%s, %s) ORDER BY number"
+        " JOIN subscription_gaps USING (subscription_id) WHERE subscription_id IN (%s, %s)"
+        " AND kind <> 'EARLIER' ORDER BY number"
     )
     assert await columns_of(platform_dsn, turn, query, first, shop.id) == [
         (True, "shop", "CLOSED", None, True),

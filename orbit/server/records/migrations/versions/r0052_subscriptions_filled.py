@@ -53,7 +53,7 @@ def _fill_closing(subscription_id: str, changes: list[tuple[int, str, datetime, 
 
 def _fill_gaps(subscription_id: str, changes: list[tuple[int, str, datetime, Any]]) -> None:
     # Loading a dump from before this table leaves its rows, although their history is gone.
-    _run(f"DELETE FROM {_GAPS} WHERE subscription_id = %s", (subscription_id,))
+    _run(f"DELETE FROM {_GAPS} WHERE subscription_id = %s AND kind <> 'EARLIER'", (subscription_id,))
     for number, action, at, details in changes:
         if action in _KINDS:
             _run(
@@ -64,7 +64,7 @@ def _fill_gaps(subscription_id: str, changes: list[tuple[int, str, datetime, Any
         elif action == "subscription.end_gap":
             _run(
                 f"UPDATE {_GAPS} SET ended_at = %s, ending = %s"
-                " WHERE subscription_id = %s AND number <= %s AND ended_at IS NULL",
+                " WHERE subscription_id = %s AND number <= %s AND kind <> 'EARLIER' AND ended_at IS NULL",
                 (at, details.get("ending"), subscription_id, details["gap"]),
             )
 

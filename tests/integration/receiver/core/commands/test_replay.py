@@ -72,14 +72,17 @@ async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(
     since = (await named_rows(platform_dsn, "SELECT updated_at FROM tasks WHERE task_id = %s", old[3]))[0]["updated_at"]
     expected = [
         ("--missing", 0, {}),
-        ("--all --dry-run", 0, {"would_store": 9}),
+        ("--all --dry-run", 0, {"would_store": 1}),
+        ("--earlier --dry-run", 0, {"would_store": 8}),
         (f"--task {old[0]}", 0, {"applied": 1}),
-        (f"--since {since.isoformat()}", 0, {"applied": 6}),
-        ("--all", 0, {"applied": 2, "duplicate": 7}),
+        (f"--earlier --since {since.isoformat()}", 0, {"applied": 5}),
+        ("--earlier", 0, {"applied": 2}),
+        ("--all", 0, {"applied": 1, "duplicate": 8}),
         ("--since 1h", 0, {"duplicate": 9}),
         (f"--task {'0' * 32}", 1, {}),
         ("--since yesterday", 2, {}),
         ("--all --missing", 2, {}),
+        ("--unhandled --since 1h", 2, {}),
     ]
     answers = await ran(*(f"replay {one[0]}" for one in expected), variables=variables)
     assert [counts(one) for one in answers] == [one[1:] for one in expected], answers
@@ -94,11 +97,11 @@ async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(
     await named_rows(platform_dsn, "UPDATE tasks SET updated_at = '2020-01-01' WHERE task_id = %s", old[0])
     await Retention(node.app.state.platform.pool, 30).run_once()
     variables["ORBIT_RECEIVER_PRUNE_DSN"] = receiver.dsns.admin.render()
-    commands = ("prune --older-than 90d --tasks", "replay --all", "replay --since 1h")
-    pruned, again, recent = await ran(*commands, variables=variables)
+    commands = ("prune --older-than 90d --tasks", "replay --all", "replay --earlier", "replay --since 1h")
+    pruned, again, earlier, recent = await ran(*commands, variables=variables)
     assert counts(pruned) == (0, {"removed_events": 9, "removed_views": 7})
     assert counts(again) == (0, {"applied": 1, "pruned": 8})
-    assert ["2020-01-01T" in str(one.said) for one in (again, recent)] == [True, False]
+    assert ["2020-01-01T" in str(one.said) for one in (earlier, recent)] == [True, False]
     assert await orders(receiver) == once | {new: 1}
 
 
@@ -142,7 +145,7 @@ async def test_missing_results_come_back_around_a_failing_handler(ran, join, api
     await receiver.sql("DELETE FROM moods")
     _, second = await ran(f"quarantine discard {kept[unwanted]}", "replay --all", variables=variables)
     assert counts(second) == (0, {"applied": 2, "duplicate": 3, "discarded": 1})
-    assert "tasks:read" in str(second.said)
+    assert "tasks:read" in str((await ran.one("replay", "--earlier", variables=variables)).said)
     assert await orders(receiver) == dict.fromkeys([*good, failing, pending], 1)
     async with OrbitClient.from_environment(variables) as client:
         hidden = [await event_of(platform_dsn, one) for one in (earlier, discarded)]

@@ -474,27 +474,26 @@ async def test_a_replay_under_a_second_name_asks_a_person(receiver, variables, a
     keyboard, terminal = os.openpty()
     try:
         os.write(keyboard, b"\n")
-        words = (sys.executable, "-m", "receiver.cli", "replay", "--all")
+        words = (sys.executable, "-m", "receiver.cli", "replay", "--earlier")
         asked = await asyncio.create_subprocess_exec(*words, env=os.environ | second, stdin=terminal, stderr=terminal)
         assert await asyncio.wait_for(asked.wait(), 60) == 1
         assert b"[y/N]" in os.read(keyboard, 4096)
     finally:
         os.close(keyboard)
         os.close(terminal)
+    assert (await ran.one("replay", "--earlier", variables=second)).code == 1
     assert await receiver.sql("SELECT results FROM orders") == [{"results": 1}]
 
 
 @pytest.mark.long
-async def test_repairs_warn_of_the_wrong_function(variables, ran):
+async def test_a_replay_with_another_function_needs_consent(variables, ran):
     own, other = (f"{shop_handler.__name__}:{name}" for name in ("on_result", "on_own_connection"))
     usual = variables | {"RECEIVER_HANDLER": own}
     async with Receiver(variables=usual):
         pass
-    for answer in await ran("replay --missing", variables=usual):
-        assert "warning" not in str(answer.said)
-    with_wrong_function = usual | {"RECEIVER_HANDLER": other}
-    for answer in await ran("replay --missing", variables=with_wrong_function):
-        assert "warning" in str(answer.said)
+    assert (await ran.one("replay", "--missing", variables=usual)).code == 0
+    answers = await ran("replay --missing", "replay --missing --yes", variables=usual | {"RECEIVER_HANDLER": other})
+    assert [answer.code for answer in answers] == [1, 0]
 
 
 @pytest.mark.long

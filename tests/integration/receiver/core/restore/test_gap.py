@@ -1,21 +1,25 @@
 """What an operator sees and does after a receiver's subscription was closed and reopened."""
 # ruff: noqa: F811 - the imported fixture is an argument
 
+import signal
+
 import pytest
 
-from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
+from orbit.server.services.events import replay as service
 from receiver.core.config.retention import EMBEDDED_RETENTION
-from receiver.core.handler.mistakes import MistakeKind
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.fence import Fence
+from receiver.core.restore.gap import MAX_PAGES
 from receiver.core.retention.retention import RetentionJob
 from receiver.core.settings import load_consume_settings
-from receiver.core.setup.last_handler import record_configuration_mistake
 from tests.integration.receiver.core.commands.test_failures import shop  # noqa: F401 - a fixture
 from tests.integration.receiver.core.repair.test_reports import succeeds
+from tests.support.database import admin
 from tests.support.database.admin import named_rows
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.fixtures.process import ReceiverProcess
 
 
 async def close(shop):
@@ -53,31 +57,95 @@ async def test_the_gap_is_reported_until_its_advice_is_followed(shop, missed):
     await succeeds(shop, "verify --platform")
 
 
-async def test_replaying_all_counts_each_missed_result_once(shop, missed):
+async def test_replaying_all_leaves_the_gap_out_and_counts_it_once(shop, missed):
+    (owed,) = await shop.results("fine-3")
+
+    assert (await succeeds(shop, "replay --all --dry-run")).out.startswith("would_store=1 ")
+    assert (await succeeds(shop, f"replay --task {missed[0]} --dry-run")).out.startswith("would_store=1 ")
     answer = await succeeds(shop, "replay --all")
-    assert answer.out.split()[:4] == ["applied=2", "stale=0", "refused=0", "duplicate=0"]
-    assert (await shop.status())["problems"] == []
+
+    assert await shop.orders() == {owed: 1}
+    (left_out,) = answer.said
+    assert ": 2;" in left_out
+    await shop.follow(left_out)
+    assert await shop.orders() == dict.fromkeys([owed, *missed], 1)
+
+
+@pytest.mark.parametrize("option", ["--all", pytest.param("--since 1h", marks=pytest.mark.long)])
+async def test_a_replay_after_a_restore_leaves_out_what_was_dismissed(shop, missed, option):
+    await succeeds(shop, "dismiss --gap")
+    (lost,) = await shop.results("fine-3")
+    await shop.change("state = 'ACKED'")
+
+    answer = await succeeds(shop, f"replay {option}")
+    await succeeds(shop, "replay --gap")
+    await succeeds(shop, "replay --earlier")
+
+    assert await shop.orders() == {lost: 1}
+    assert answer.said[-1].endswith("dismissed: 2")
 
 
 @pytest.mark.usefixtures("missed")
-async def test_dismissing_another_problem_keeps_the_gap(shop):
-    settings = load_consume_settings(shop.variables)
-    async with Lane(settings.dsn, name="mistake") as lane:
-        await record_configuration_mistake(lane, settings, MistakeKind.LEFT_OUT)
-    assert len((await shop.status())["problems"]) == 2
-
-    await succeeds(shop, "dismiss")
+async def test_only_its_option_gives_up_the_gap(shop):
+    for command in ("dismiss", "dismiss", "dismiss --earlier --unhandled"):
+        await succeeds(shop, command)
+    assert (await shop.run("dismiss --gap", shop.narrow)).code == 1
     (problem,) = (await shop.status())["problems"]
     assert "2 results were missed" in problem
-    await succeeds(shop, "dismiss")
 
+    without_handler = {name: value for name, value in shop.variables.items() if name != "RECEIVER_HANDLER"}
+    answers = [await succeeds(shop, "dismiss --gap", without_handler) for _ in range(2)]
+
+    assert [answer.out for answer in answers] == ["dismissed=1\n", "dismissed=0\n"]
     assert (await shop.orders(), (await shop.status())["problems"]) == ({}, [])
+
+
+@pytest.mark.usefixtures("missed")
+async def test_another_database_cannot_give_up_the_gap(shop):
+    await shop.tables.sql("UPDATE receiver_state SET value = REPEAT('a', 32) WHERE name = 'database_id'")
+
+    answer = await shop.run("dismiss --gap")
+
+    assert (answer.code, "another database" in str(answer.said)) == (1, True)
+    async with OrbitClient.from_environment(shop.variables) as client:
+        assert (await client.list_replay(shop.variables["ORBIT_SUBSCRIPTION_ID"])).gap
+
+
+@pytest.mark.usefixtures("missed")
+async def test_what_an_interrupted_replay_has_asked_for_is_given_up_too(shop):
+    async with admin.session(shop.tables.dsns.admin) as session:
+        await session.sql("LOCK TABLES orders WRITE")
+        async with ReceiverProcess("replay", "--gap", variables=shop.variables) as replay:
+            await eventually(shop.deliveries, lambda rows: len(rows) == 2)
+            replay.send(signal.SIGINT)
+            await replay.ended()
+
+    await succeeds(shop, "dismiss --gap")
+
+    await shop.change("lease_until = UTC_TIMESTAMP()")  # five minutes pass
+    (later,) = await shop.results("fine-3")
+    async with shop.receiver():
+        await shop.until_finished()
+    assert (await shop.orders(), (await shop.status())["problems"]) == ({later: 1}, [])
+
+
+async def test_an_empty_gap_behind_many_dismissed_results_is_not_reported(shop, monkeypatch):
+    monkeypatch.setattr(service, "PAGE", 1)
+    await shop.results(*(f"fine-{number}" for number in range(MAX_PAGES + 1)))
+    await close(shop)
+    await subscribe(shop)
+    await succeeds(shop, "dismiss --gap")
+
+    await close(shop)
+    answer = await subscribe(shop)
+
+    assert ("missed" in str(answer.said), (await shop.status())["problems"]) == (False, [])
 
 
 async def test_a_gap_that_retention_has_reached_needs_a_dismissal(shop, missed):
     await named_rows(shop.platform, "INSERT INTO queue_removals VALUES (%s, UTC_TIMESTAMP(6))", shop.api.queue_id)
 
-    for command in ("replay --gap", "dismiss"):
+    for command in ("replay --gap", "dismiss --gap"):
         (problem,) = (await shop.status())["problems"]
         assert problem.endswith(command)
         await shop.follow(problem)

@@ -24,7 +24,7 @@ async def test_a_dry_run_stores_nothing(history):
 async def test_a_replayed_earlier_result_comes_back_after_a_restore(history):
     task_id = await cancelled_task(history.api)
     later = await subscribe(history.api)
-    await history.run("replay --all", ORBIT_SUBSCRIPTION_ID=later)
+    await history.run("replay --earlier", ORBIT_SUBSCRIPTION_ID=later)
     for table in ("receiver_inbox", "receiver_task_views"):
         await history.sql(f"DELETE FROM {table}")
     await history.run("replay --missing", ORBIT_SUBSCRIPTION_ID=later)

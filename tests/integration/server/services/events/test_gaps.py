@@ -124,6 +124,40 @@ async def test_the_gap_has_other_applications_but_nothing_earlier(
         assert list(recorded.delivery_ids) == [theirs]
 
 
+async def test_the_gap_has_the_results_of_two_applications_in_one_order(
+    shop, result, api, node, credentials, platform_dsn, monkeypatch
+):
+    monkeypatch.setattr(replay, "PAGE", 2)
+    names = {name: credentials[name] for name in ("namespace", "environment", "queue")}
+    await shop.close()
+    async with Api(node.base_url, await fresh_credentials(platform_dsn, application="other", **names)) as other:
+        in_order = [await result(of) for of in (api, other, other, api, other, api, api)]
+    await shop.subscribe()
+
+    assert await shop.missed() == in_order
+
+
+async def test_earlier_results_and_a_gap_are_given_up_apart(client, result, platform_dsn, monkeypatch):  # noqa: F811
+    monkeypatch.setattr("orbit.server.services.events.gaps.DISCARD_PAGE", 1)
+    earlier, shop = await result(), Subscriber(client)
+    await shop.subscribe()
+    await shop.close()
+    missed = [await result(), await result()]
+    await shop.subscribe()
+    await client.record_events(shop.id, [earlier, *missed], DeliveryState.PENDING)
+
+    await client.end_gap(shop.id, (await shop.gap()).number, fetched=False)
+
+    page = await client.list_replay(shop.id, source=ReplaySource.EARLIER)
+    assert [entry.event_id for entry in page.entries] == [earlier]
+    assert {row["event_id"] for row in await deliveries(platform_dsn, shop.id) if row["state"] == "DISCARDED"} == {
+        *missed
+    }
+    await client.end_gap(shop.id, page.earlier.number, fetched=False)
+    assert {row["state"] for row in await deliveries(platform_dsn, shop.id)} == {"DISCARDED"}
+    assert (await client.list_replay(shop.id)).earlier is UNSET
+
+
 async def test_a_persons_discard_is_not_in_the_gap(shop, result, platform_dsn):
     before, after, wanted = await result(), await result(), await result()
     delivery_of = {row["event_id"]: row["delivery_id"] for row in await deliveries(platform_dsn, shop.id)}
