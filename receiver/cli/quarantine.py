@@ -69,6 +69,9 @@ def retry() -> None:
     function in RECEIVER_HANDLER is called. This needs the settings of `receiver consume`. An event that is still
     refused stays where it is. Orbit then has the stored ones as acknowledged. It refuses to run during a restore.
 
+    Your function gets a minute for each event. --all skips an event that is no newer than pruned ones, because your
+    function has probably had it. To store that one, name its id.
+
     The exit code is 0 if all events are stored, and 1 otherwise.
     """
 

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
+from orbit.protocol.errors import InvalidJSON, InvalidValue
+from orbit.protocol.events.event import Event
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient, OrbitError, Subscription
 from orbit.sdk.task_ids import has_orbit_form
@@ -24,7 +26,7 @@ from receiver.core.fatal_errors import explain_error
 from receiver.core.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.core.inbox.store import Store
 from receiver.core.quarantine.refusal import explain_refusal
-from receiver.core.quarantine.retry import record_failure, retry_event
+from receiver.core.quarantine.retry import BY_HAND_TIMES, record_failure, retry_event
 from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair import reports
@@ -39,8 +41,13 @@ from receiver.core.setup.tables import ALL_TABLES, check_tables
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
 
+    from orbit.mysql.transaction import Transaction
     from receiver.core.settings import ConsumeSettings
 
+_PROBABLY_HANDLED: Final = (
+    "results of its time were pruned, so your handler has probably had it; discard it, or check your rows and name its"
+    " id in place of --all"
+)
 _COPY_IS_GONE: Final = (
     "it was discarded, and a restore or pruning has removed its copy from the quarantine, so only a backup has it"
 )
@@ -52,7 +59,9 @@ async def retry(
 ) -> None:
     """Store the chosen events, and have Orbit acknowledge them."""
     require_ids_or_option(delivery_ids, everything, "--all")
-    await _store_events(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
+    await _store_events(
+        settings, delivery_ids, are_named=not everything, include_discarded=include_discarded, as_json=as_json
+    )
 
 
 @with_settings(load_consume_settings)
@@ -76,7 +85,12 @@ async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, ev
             return
     resubmitting = dataclasses.replace(settings, handler=resubmission.make_handler(app))
     await _store_events(
-        resubmitting, delivery_ids, include_discarded=False, as_json=as_json, is_intended=resubmission.is_refusal
+        resubmitting,
+        delivery_ids,
+        are_named=not everything,
+        include_discarded=False,
+        as_json=as_json,
+        is_intended=resubmission.is_refusal,
     )
 
 
@@ -84,11 +98,14 @@ async def _store_events(
     settings: ConsumeSettings,
     delivery_ids: Sequence[str],
     *,
+    are_named: bool,
     include_discarded: bool,
     as_json: bool,
     is_intended: Callable[[HandlerFailed], bool] = lambda _: False,
 ) -> None:
     """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored.
+
+    Only if the operator has named them (`are_named`) are events stored that the handler has probably had.
 
     A failure `is_intended` if the handler has refused a result on purpose. That is no bug to repair.
     """
@@ -105,10 +122,14 @@ async def _store_events(
         for delivery_id in chosen_ids:
             if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
                 result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
+            elif not are_named and await _was_probably_handled(settings, admission, quarantine, delivery_id):
+                result = {"outcome": "skipped", "reason": _PROBABLY_HANDLED}
             else:
                 # The store reads the fence too, but would wait for each event in turn.
                 await quarantine.lane.read(fence.check, budget_s=CALL_S)
-                result = await _try_to_store(store, admission, quarantine, delivery_id, is_intended)
+                event_ids = await quarantine.read_event_ids([delivery_id] if are_named else [])
+                with admission.requested(event_ids.get(delivery_id)):
+                    result = await _try_to_store(store, quarantine, delivery_id, is_intended)
                 if "reason" not in result:  # only a failure has a reason
                     stored_ids.append(delivery_id)
             printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
@@ -128,7 +149,7 @@ async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[tuple[Quarant
         admission = Admission(settings, fence.require, fence.check_server)
         await admission.prepare(lane, subscription, (subscription and subscription.binding) or None)
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
-    async with Lane(settings.dsn, name="receiver-retry", hosts=hosts) as lane:
+    async with Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry", hosts=hosts) as lane:
         yield Quarantine(lane, **settings.scope), Store(lane, **admission.for_store), admission, fence
 
 
@@ -165,17 +186,29 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
         return None
 
 
+async def _was_probably_handled(
+    settings: ConsumeSettings, admission: Admission, quarantine: Quarantine, delivery_id: str
+) -> bool:
+    """Whether the store would refuse this event, because pruning may have removed the record that it was stored."""
+    if settings.handler is None or (entry_and_text := await quarantine.read(delivery_id)) is None:
+        return False
+    try:
+        event = Event.parse(entry_and_text[1].encode())
+    except (InvalidJSON, InvalidValue):
+        return False
+
+    async def ask(transaction: Transaction) -> bool:
+        return event.event_id in admission.judge(await transaction.together(*admission.begin(transaction)), [event])
+
+    return await quarantine.lane.read(ask, budget_s=CALL_S)
+
+
 async def _try_to_store(
-    store: Store,
-    admission: Admission,
-    quarantine: Quarantine,
-    delivery_id: str,
-    is_intended: Callable[[HandlerFailed], bool],
+    store: Store, quarantine: Quarantine, delivery_id: str, is_intended: Callable[[HandlerFailed], bool]
 ) -> dict[str, str]:
     """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
     try:
-        with admission.requested((await quarantine.read_event_ids([delivery_id])).get(delivery_id)):
-            applied = await retry_event(store, quarantine, delivery_id)
+        applied = await retry_event(store, quarantine, delivery_id)
     except (EventRefused, Undecided) as error:
         reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
         if isinstance(error, HandlerFailed) and not is_intended(error):

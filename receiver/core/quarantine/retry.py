@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from orbit.mysql.times import LaneTimes
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
@@ -18,20 +19,26 @@ if TYPE_CHECKING:
     from receiver.core.quarantine.rows import Quarantine
 
 RETRY_TIMEOUT_S: Final = 30.0
+BY_HAND_S: Final = 60
+"""The time for a transaction of a command, which has no lease to keep and no deliveries that wait behind it."""
+BY_HAND_TIMES: Final = LaneTimes(statement_s=BY_HAND_S, wait_timeout_s=BY_HAND_S + 2)
+"""For its lane, so that MySQL keeps the session while the handler takes its time."""
 
 
 async def retry_event(store: Store, quarantine: Quarantine, delivery_id: str) -> Applied | None:
-    """Like `retry_in_queue`, for a caller that has no running `InboxQueue`."""
-    async with InboxQueue(store) as queue:
-        return await retry_in_queue(queue, quarantine, delivery_id)
+    """Like `retry_in_queue`, for a command. It has BY_HAND_S, and its store's lane needs BY_HAND_TIMES."""
+    async with InboxQueue(store, budget_s=BY_HAND_S) as queue:
+        return await retry_in_queue(queue, quarantine, delivery_id, timeout_s=BY_HAND_S)
 
 
-async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id: str) -> Applied | None:
+async def retry_in_queue(
+    queue: InboxQueue, quarantine: Quarantine, delivery_id: str, *, timeout_s: float = RETRY_TIMEOUT_S
+) -> Applied | None:
     """Store a quarantined event through `queue`, even one that an operator has discarded.
 
     Return None if the quarantine has no entry for this delivery.
 
-    Raises EventRefused if it is still refused, Undecided if the database did not store it within 30 s, the errors of
+    Raises EventRefused if it is still refused, Undecided if the database did not store it in time, the errors of
     the quarantine, and SettingsError if it needs a handler that `queue` lacks. Safe to cancel and to repeat: an event
     that is already stored is a duplicate.
     """
@@ -45,7 +52,7 @@ async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id:
         event = Event.parse(text.encode())
     except (InvalidJSON, InvalidValue) as error:
         raise InvalidEvent(str(error)) from None
-    applied = await queue.apply(event, deadline=lease_clock.now() + RETRY_TIMEOUT_S, is_requested=True)
+    applied = await queue.apply(event, deadline=lease_clock.now() + timeout_s, is_requested=True)
     # An entry that was refused as invalid has the digest of its raw text, which can differ from the parsed event's.
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)

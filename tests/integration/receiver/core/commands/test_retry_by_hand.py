@@ -1,0 +1,41 @@
+"""What `receiver quarantine retry` leaves alone, and how long it waits for the handler."""
+
+import asyncio
+import os
+
+import pytest
+
+from receiver.core.inbox.store import STORE_TIMEOUT_S
+from tests.support.receiver.handlers import failing_handler
+
+
+async def slow(transaction, event):
+    await failing_handler.on_result(transaction, event)
+    await asyncio.sleep(float(os.environ["SLOW_S"]))  # the handler's work, during which its session is idle
+
+
+async def refused(history):
+    await history.with_handler()
+    event = await history.result("PENDING")
+    await history.refuse(event, delivery_id := (await history.delivery_of(event))["delivery_id"])
+    return event, delivery_id
+
+
+async def test_all_skips_what_the_handler_has_probably_had(history):
+    event, delivery_id = await refused(history)
+    await history.note_prune()
+
+    answer = await history.run("quarantine retry --all")
+    assert (answer.code, "outcome=skipped" in answer.out, await history.orders()) == (1, True, {})
+
+    answer = await history.run(f"quarantine retry {delivery_id}")
+    assert (answer.code, await history.orders()) == (0, {event.task_id: 1})
+
+
+@pytest.mark.parametrize("seconds", [STORE_TIMEOUT_S + 2, pytest.param(40, marks=pytest.mark.long)])
+async def test_a_result_that_is_too_slow_for_a_delivery_is_stored(history, seconds):
+    event, _ = await refused(history)
+
+    answer = await history.run("quarantine retry --all", RECEIVER_HANDLER=f"{__name__}:slow", SLOW_S=str(seconds))
+
+    assert (answer.code, await history.orders()) == (0, {event.task_id: 1})
