@@ -46,7 +46,8 @@ def retry() -> None:
     """Requeue refused tasks, or start blocked ones.
 
     A running receiver then submits them. A task with `after` no longer waits for the others, whatever has become of
-    them. That needs its KEY, and is not possible for the callback of a chord.
+    them. That needs its KEY, and is not possible for the callback of a chord. A task whose key Orbit had before needs
+    its KEY too, because a retry accepts Orbit's earlier task in its place.
     """
 
 

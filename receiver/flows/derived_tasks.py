@@ -8,6 +8,9 @@ This module compares these rows with Orbit. If Orbit has a task with the row's i
 `submitted`, and nothing is sent. If that task has other arguments, an operator is warned, because its result is for the
 first ones. Any other row is left to an operator, because the first call may have sent its work under another key.
 
+If the application has chosen a key that Orbit has, other arguments are a conflict. So such a row is handed to the
+relay, which makes no new task of it, and judges Orbit's answer as for any other row.
+
 Celery chords need more, because Celery generates a new id for a chord's group in each call. The members' keys are the
 same, so they are not sent again, and they report to the first id. The chord with the new id would wait for ever, so it
 is discarded. This hides no problem: the first chord has either sent its callback, or `receiver status` reports it as
@@ -33,8 +36,14 @@ from receiver.core.records.join_states import OPEN_JOIN_STATES, chord_join_id
 from receiver.core.records.outbox import changed_payloads
 from receiver.core.records.outbox.replayed import NO_PERMISSION, UNCHECKED, UNKNOWN_TO_ORBIT, is_unchecked
 from receiver.core.records.outbox.rows import Outbox
-from receiver.core.records.outbox.states import NO_QUEUE, RowState
-from receiver.core.records.outbox.transitions import CHOOSE_QUEUE, DISCARD_SUPERSEDED, LEAVE_TO_OPERATOR, MARK_SUBMITTED
+from receiver.core.records.outbox.states import NO_QUEUE, RowState, is_derived
+from receiver.core.records.outbox.transitions import (
+    CHOOSE_QUEUE,
+    DISCARD_SUPERSEDED,
+    LEAVE_TO_OPERATOR,
+    MARK_SUBMITTED,
+    RETRY,
+)
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.encryption.messages import append_plaintexts
@@ -98,6 +107,8 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
             raise
         known, reason = {}, NO_PERMISSION
     unknown = [key for key in keys if key not in known]
+    chosen = [key for key in known if not is_derived(key)]
+    known = {key: task for key, task in known.items() if is_derived(key)}
     requests = await RowReader(lanes, {}, CALL_TIMEOUT_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
     changed_keys = [key for key, request in requests if _has_other_arguments(request, known[key])]
     groups: set[str] = set()
@@ -112,6 +123,8 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
             await transaction.execute(
                 LEAVE_TO_OPERATOR, {"queue_id": queue_id, "keys": unknown, "unchecked": UNCHECKED, "why": reason}
             )
+        if chosen:
+            await transaction.execute(RETRY, {"queue_id": queue_id, "keys": chosen, "chosen": own_queue_id})
         if known:
             known_rows = {"queue_id": queue_id, "keys": list(known)}
             # A row that names no queue records that its task is in ours. So MARK_SUBMITTED needs no `chosen` queue.

@@ -19,6 +19,7 @@ from orbit.terminal.lines import printable, word
 from orbit.terminal.printer import Printer
 from orbit.terminal.shell import option
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
+from receiver.core.records.outbox.earlier_tasks import KEY_REUSED
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.records.outbox.states import RowState
 from receiver.core.settings import load_settings
@@ -34,6 +35,10 @@ if TYPE_CHECKING:
     from receiver.core.settings import Settings
 
 _OPEN_STATES: Final = (RowState.REFUSED, RowState.WAITING)
+_SKIPPED: Final = (
+    "skipped {keys}: Orbit has earlier tasks with these keys, and a retry accepts those in place of the new work."
+    " Read `receiver outbox list`, and decide about each by its key"
+)
 _CANNOT_START_CHORD: Final = (
     "{key} is the callback of a chord, which needs the values of all members. Repeat those that have failed with"
     " `orbit task retry`, or give the callback up with `receiver outbox discard`. To see them, run:"
@@ -75,7 +80,9 @@ async def retry(settings: Settings, keys: Sequence[str], *, everything: bool, to
             )
         started_keys = [flow.join.key for flow in blocked if await repairs.start(lane, flow.join)]
         change = partial(outbox.retry, to_this_queue=to_this_queue)
-        await _change_open_rows(settings, lane, change, "retried", keys, handled_keys=started_keys)
+        await _change_open_rows(
+            settings, lane, change, "retried", keys, handled_keys=started_keys, needs_key=_is_reused_key
+        )
 
 
 @with_settings(load_settings)
@@ -113,6 +120,10 @@ async def _open_outbox(settings: Settings) -> AsyncIterator[tuple[Lane, Outbox]]
         yield lane, Outbox(lane, settings.credentials.queue_id)
 
 
+def _is_reused_key(entry: OutboxEntry) -> bool:
+    return entry.reason == KEY_REUSED
+
+
 def _require_keys_or_all(keys: Sequence[str], *, everything: bool) -> None:
     if bool(keys) == everything:
         raise click.UsageError("give either KEY or --all")
@@ -133,11 +144,12 @@ async def _change_open_rows(
     keys: Sequence[str],
     *,
     handled_keys: Sequence[str | None],
+    needs_key: Callable[[OutboxEntry], bool] = lambda _: False,
 ) -> None:
     """Apply `change` to the open rows with these keys, or to all refused rows if there are no keys.
 
     `handled_keys` are the blocked rows that the caller has already dealt with; they count as changed. The total is
-    printed as `count_label`. Exits with 1 if a key matches no row.
+    printed as `count_label`. Exits with 1 if a key matches no row, or a row is skipped because it `needs_key`.
     """
     queue_id = settings.credentials.queue_id
     outbox = Outbox(lane, queue_id)
@@ -149,13 +161,17 @@ async def _change_open_rows(
     count = len(handled_keys) + await change(named_rows)
     # Blocked tasks may wait for these keys. No result tells them of an operator's change, so have them checked soon.
     await repairs.check_soon(lane, keys, queue_id)
+    skipped_keys: list[str] = []
     if not keys:
         # A retried row can be refused again while this runs, so only those from before now are taken.
         async for page in outbox.pages(RowState.REFUSED, before=await outbox.now()):
             own_rows = await outbox.without_other_queues(page)
-            count += await change(own_rows)
+            skipped_keys += [row.key for row in own_rows if needs_key(row)]
+            count += await change([row for row in own_rows if not needs_key(row)])
             await repairs.check_soon(lane, [row.key for row in own_rows], queue_id)
     write_lines(f"{count_label}={count}")
+    if skipped_keys:
+        fail(_SKIPPED.format(keys=printable(", ".join(skipped_keys))), EXIT_FAILURE)
     if unknown_keys := sorted(set(keys) - {row.key for row in named_rows} - set(handled_keys)):
         fail(
             f"no refused, waiting or blocked task of this queue has the key {printable(', '.join(unknown_keys))}",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
+from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
 from receiver.core.records.outbox.states import RowState
 from receiver.outbox.keys import share_digest
@@ -53,13 +54,17 @@ def classify_answer(
       differ, but the first task is the one that counts.
     """
     if not isinstance(result, OrbitError):
-        return SendResult(RowState.SUBMITTED, task_id=result.task.task_id)
+        since = None if result.created else parse_time(result.task.created_at, "created_at")
+        return SendResult(RowState.SUBMITTED, task_id=result.task.task_id, existed_since=since)
     if not isinstance(result, HTTPError):
         return SendResult(RowState.REFUSED if isinstance(result, InvalidRequest) else RowState.WAITING, str(result))
     if (earlier := result.earlier) is not None:
         is_same_payload = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
         if is_same_payload or has_derived_key:
-            return SendResult(RowState.SUBMITTED, task_id=earlier.task_id, other_payload=not is_same_payload)
+            since = parse_time(earlier.created_at, "created_at")
+            return SendResult(
+                RowState.SUBMITTED, task_id=earlier.task_id, other_payload=not is_same_payload, existed_since=since
+            )
     is_permanent = result.code in _PERMANENT_ERRORS or (
         is_only_task and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
     )

@@ -34,10 +34,10 @@ from orbit.sdk.runner.current import reraising_interruption
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.core.handler.current import CURRENT_CALL
-from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.core.handler.origin import ORIGIN, REPLAYED_TASK
 from receiver.core.records.outbox.order import head_start_s
 from receiver.core.records.outbox.replayed import unchecked_reason
-from receiver.core.records.outbox.states import NO_QUEUE, RowState, without_keys
+from receiver.core.records.outbox.states import MAY_EXIST, NO_QUEUE, RowState, is_derived, without_keys
 from receiver.outbox.after import as_blocked_row, parse_after
 from receiver.outbox.keys import DerivedKey
 from receiver.outbox.records.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGEST_LABEL, PAYLOAD_PARAMETERS
@@ -134,7 +134,19 @@ def build_row(
         # In releases up to 0.4.0, the default timeout was an hour even if an attempt needed more, so the same call gave
         # another digest. With this second digest, the INSERT recognises a row of such a release as the same task.
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
-    return as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row
+    return _mark_repetition(as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row)
+
+
+def _mark_repetition(row: dict[str, Any]) -> dict[str, Any]:
+    """Mark the row of a result function, which may have had its result before a restore. A blocked row stays so."""
+    if (replayed_task_id := REPLAYED_TASK.get()) is not None:
+        # A replay can bring results in another order than the first time. If the last of two payments sends a bonus,
+        # the other payment may send it now, under a new key, and it would run twice. So the row is written as refused,
+        # which no relay sends, and its `reason` tells the replay to look the key up in Orbit.
+        return {"state": RowState.REFUSED.value} | row | {"reason": unchecked_reason(replayed_task_id)}
+    if ORIGIN.get() is not None and not is_derived(row["operation_key"]):
+        return {"state": RowState.WAITING.value} | row | {"reason": MAY_EXIST}
+    return row
 
 
 def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
@@ -143,15 +155,6 @@ def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     `receiver.outbox.records.inserts` says what counts as the same task, and why.
     """
     if isinstance(key, DerivedKey):
-        if (replayed_task_id := REPLAYED_TASK.get()) is not None:
-            # A replay can bring results in another order than the first time. If the last of two payments sends a
-            # bonus, the other payment may send it now, under a new key, and it would run twice. So the row is written
-            # as refused, which no relay sends, and its `reason` tells the replay to look the key up in Orbit. A blocked
-            # row keeps its state.
-            row = row | {
-                "state": row.get("state", RowState.REFUSED.value),
-                "reason": unchecked_reason(replayed_task_id),
-            }
         return row | _comparison_parameters(b"", b"")  # the empty prefix matches every stored payload
     hex_length = 2 * row["request_bytes"]
     request, after_hex = bytes.fromhex(row["request_hex"][:hex_length]), row["request_hex"][hex_length:]

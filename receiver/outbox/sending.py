@@ -10,6 +10,7 @@ holds until Orbit's retention removes the task, and with it the key.
 from __future__ import annotations
 
 import asyncio
+import time
 from datetime import UTC
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
 
 OFFER_TIMEOUT_S: Final = 1.0
 """After this long, an offered task is also submitted by HTTP, because a task can block the worker's event loop."""
+_ID_CLOCK_SKEW_S: Final = 0.25
+"""A node whose clock is further behind ours costs a second request for each offered task."""
 
 
 class _Submission(NamedTuple):
@@ -117,6 +120,7 @@ class Sender:
         return outcomes
 
     async def _submit_through_worker(self, worker: OwnWorker, tasks: _Tasks) -> dict[DueTask, SendResult]:
+        recently = time.time() - _ID_CLOCK_SKEW_S
         with tracing.submission(self._queue_id):
             offers = {
                 row: asyncio.wrap_future(offer)
@@ -126,7 +130,12 @@ class Sender:
             if offers:
                 await asyncio.wait(offers.values(), timeout=OFFER_TIMEOUT_S)
         task_ids = {row: offer.result() for row, offer in offers.items() if offer.done()}
-        return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in task_ids.items() if task_id}
+        # This answer does not say whether the task is new. If its id looks older than the offer, HTTP has the facts.
+        return {
+            row: SendResult(RowState.SUBMITTED, task_id=task_id)
+            for row, task_id in task_ids.items()
+            if task_id and _unix_time_of(task_id) >= recently
+        }
 
     async def _submit_by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
         outcomes = {}
@@ -141,6 +150,10 @@ class Sender:
                 # times, which always differ in a replay.
                 outcomes[row] = outcomes[row]._replace(other_payload=False)
         return outcomes
+
+
+def _unix_time_of(task_id: str) -> float:
+    return int(task_id[:12], 16) / 1000
 
 
 def _is_older_than_retention(row: DueTask, removed_until: str | None) -> bool:

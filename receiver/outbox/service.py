@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Never
 
 from orbit.runtime.logs import get_logger
 from receiver.core.observe.service import Service
 from receiver.core.setup.senders import TAKE_OVER_ADVICE, describe_other_senders, read_other_senders
 from receiver.outbox.relay import Relay
+from receiver.outbox.reused_keys import hold_reused_keys
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -23,6 +25,10 @@ class RelayService(Relay, Service):
         losses = services.loss_check.permanent_losses
         removed_until = _nothing_removed if self._settings.embedded else losses.removed_until
         super().__init__(services.client, services.database.lanes, removed_until, services.draining)
+        if not self._settings.embedded:  # an embedded Orbit loses its tasks together with their rows
+            self.hold_reused_keys = partial(
+                hold_reused_keys, services.client, services.database.lanes, self._settings.subscription_id
+            )
 
     async def start(self) -> None:
         if other_senders := await read_other_senders(self._probe.lane, self._settings):

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from orbit.protocol.http.tasks import END, ErrorBody, Id, SubmitTask, Task, TaskOutline
+from orbit.protocol.http.tasks import END, ErrorBody, Id, SubmitTask, Task, TaskOutline, Time
 
 SUBMIT_MAX: Final = 500
 READ_MAX: Final = 200
@@ -61,6 +61,7 @@ class EarlierTask(Struct, frozen=True, gc=False, kw_only=True):
     """The task of the same queue and handler that already has an operation key, with other content."""
 
     task_id: Id
+    created_at: Time
     same_payload: bool
     labels: dict[str, str] = {}
 

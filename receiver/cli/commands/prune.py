@@ -37,6 +37,7 @@ from receiver.core.command.run import (
     run_or_exit,
 )
 from receiver.core.records.access import RowReader
+from receiver.core.records.outbox.earlier_tasks import note_pruning
 from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.core.repair.verify.reading import TableReader
@@ -225,6 +226,9 @@ async def _prune_outbox(run: PruneRun, *, dry_run: bool, whole_tasks: bool) -> i
                 if dry_run:
                     count += len(page)
                     continue
+                if page:
+                    note = partial(note_pruning, queue_id=settings.credentials.queue_id, until=before)
+                    await lane.run(note, budget_s=CALL_TIMEOUT_S)
                 # Rows can be large, so the page is split by their sizes into batches for one transaction each.
                 for entries in await split_outbox_entries(RowReader(lane, {}, CALL_TIMEOUT_S), page):
                     count += await delete_lane.run(partial(remove_entries, entries), budget_s=CALL_TIMEOUT_S)

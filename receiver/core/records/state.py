@@ -136,7 +136,7 @@ async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> da
 
 async def advance_pruned_until(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
     for name in (_PRUNED_UNTIL, TASKS_PRUNED_UNTIL):
-        await _move_forward(transaction, scope, name, until)
+        await move_forward(transaction, scope, name, until)
 
 
 async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
@@ -146,10 +146,10 @@ async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> d
 
 
 async def advance_removed_until(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
-    await _move_forward(transaction, scope, _REMOVED_UNTIL, until)
+    await move_forward(transaction, scope, _REMOVED_UNTIL, until)
 
 
-async def _move_forward(transaction: Transaction, scope: Mapping[str, str], name: str, until: datetime) -> None:
+async def move_forward(transaction: Transaction, scope: Mapping[str, str], name: str, until: datetime) -> None:
     stored = await setdefault(transaction, scope, name, format_time(until))
     if not stored or parse_time(stored, name) < until:
         await write(transaction, scope, name, format_time(until))

@@ -108,7 +108,8 @@ POLL_WITH_RECEIVERS: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, ({_RECEI
 """POLL_AS_LEADER, which also lists the queues that use this database, each once for every RECEIVER_NAME that it has."""
 LOCK_DUE: Final = sql(
     f"SELECT {_TASK_COLUMNS} FROM receiver_outbox FORCE INDEX (by_state)"
-    f" WHERE state = '{RowState.WAITING}' AND queue_id = $queue_id AND {_IS_DUE} AND ($repeat OR reason IS NULL)"
+    f" WHERE state = '{RowState.WAITING}' AND queue_id = $queue_id AND {_IS_DUE}"
+    " AND ($repeat OR COALESCE(reason, '') = '')"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $key)"
     " ORDER BY due_at, operation_key LIMIT $most FOR UPDATE SKIP LOCKED"
 )
@@ -140,12 +141,16 @@ class DueTask(NamedTuple):
 
 
 class SendResult(NamedTuple):
-    """`other_payload` says that Orbit already had this key with another payload; see `changed_payloads`."""
+    """`other_payload` says that Orbit already had this key with another payload; see `changed_payloads`.
+
+    If Orbit already had the task, `existed_since` is its creation, by Orbit's clock.
+    """
 
     state: RowState
     reason: str | None = None
     task_id: str | None = None
     other_payload: bool = False
+    existed_since: datetime | None = None
 
 
 class InPlaceClaim(NamedTuple):

@@ -99,7 +99,7 @@ def upsert_for(row: Mapping[str, Any]) -> str:
 
 def insert_for(row: Mapping[str, Any]) -> str:
     """Return the INSERT whose parameters are a row of `receiver.outbox.request.build_row`."""
-    # A row only brings a state if it must not be sent yet: it waits for other tasks, or a replay has to check it first.
+    # A row only brings a state if it waits for other tasks, or a result function has written it.
     state_and_reason = "%(state)s, %(reason)s" if "state" in row else f"'{RowState.WAITING}', NULL"
     return _INSERT.format(state_and_reason) + upsert_for(row)
 

@@ -45,7 +45,9 @@ def _compared(task: Task, request: SubmitTask) -> EarlierTask | None:
     if (task.queue_id, task.handler) != (request.queue_id, request.handler):
         return None
     same = _canonical(task.payload) == _canonical(request.payload)
-    return EarlierTask(task_id=task.task_id, same_payload=same, labels=dict(task.labels or {}))
+    return EarlierTask(
+        task_id=task.task_id, created_at=task.created_at, same_payload=same, labels=dict(task.labels or {})
+    )
 
 
 def _canonical(payload: Raw) -> bytes:

@@ -26,12 +26,14 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | waiting (5)          | submitted   | MARK_SUBMITTED     | claims.record_outcomes   | Orbit has accepted the task   |
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
 | waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | the task is at fault          |
+| waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | Orbit had its key before it   |
 | waiting              | waiting     | MARK_FAILED        | claims.record_outcomes   | any other failure             |
 | waiting, submitted   | submitted   | POINT_TO_TASK      | flows.commit_hook        | a result is stored (6)        |
 | waiting, submitted   | submitted   | POINT_TO_TASK_TEXT | resubmission             | `quarantine resubmit`         |
 | waiting, refused     | waiting     | RETRY              | rows.Outbox.retry        | `outbox retry` (4)            |
 | waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |
 | refused              | submitted   | MARK_SUBMITTED     | flows.derived_tasks      | a replay finds it in Orbit    |
+| refused              | waiting     | RETRY              | flows.derived_tasks      | the same, with a chosen key   |
 | submitted            | waiting     | RESUBMIT           | rows.Outbox.resubmit     | `outbox resubmit`             |
 | submitted, discarded | (no row)    | DELETE             | pruning.delete           | retention, or `prune`         |
 | blocked              | (no row)    | DELETE             | pruning.delete           | pruning gives up its chord    |
@@ -56,6 +58,7 @@ no lock during a request to Orbit, and locks the list that `changed_payloads` ke
   advice              what the errors of a sender's statements mean
   replayed            the tasks that a replay derives again
   changed_payloads    those of them that had other arguments
+  earlier_tasks       whether a row may stand for a task that is older than itself
   successors          which task a key stands for after an operator's repair
   pruning             the deletion of finished rows
 """

@@ -47,6 +47,13 @@ class RowState(StrEnum):
 NO_QUEUE: Final = ""
 """The queue of a row that names none. It goes to the only queue that has a receiver in the database."""
 
+MAY_EXIST: Final = ""
+"""The `reason` of a waiting row whose task Orbit may rightly have already, as after a restore.
+
+A result function has written the row, the end of other tasks has released it, or an operator has retried it. The text
+is empty, because nothing has kept the row from being submitted.
+"""
+
 LEASE_S: Final = 15
 """How long other relays leave claimed rows alone. A request to Orbit ends sooner."""
 CHECK_SHORTEST_S: Final = 1

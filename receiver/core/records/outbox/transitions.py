@@ -16,6 +16,7 @@ from receiver.core.records.outbox.states import (
     CHECK_SHORTEST_S,
     HAS_AFTER_KEYS,
     LEASE_S,
+    MAY_EXIST,
     REQUEST_TEXT,
     RowState,
 )
@@ -47,14 +48,16 @@ MARK_FAILED: Final = sql(
 
 RETRY: Final = sql(
     "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6),"
-    f" created_at = IF(state = '{RowState.REFUSED}', due_at, created_at), state = '{RowState.WAITING}', reason = NULL,"
+    f" created_at = IF(state = '{RowState.REFUSED}', due_at, created_at),"
+    f" reason = IF(state = '{RowState.REFUSED}' OR reason = '{MAY_EXIST}', '{MAY_EXIST}', NULL),"
+    f" state = '{RowState.WAITING}',"
     " chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
     f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
 )
 """Make refused and waiting rows due now.
 
 A refused row also gets the present time as `created_at`, so that it is not refused again for its age. MySQL assigns
-from left to right, so the IF reads the new `due_at` and the old `state`. IGNORE keeps the statement from failing if a
+from left to right, so each IF reads the new `due_at` and the old `state`. IGNORE keeps the statement from failing if a
 waiting row's `created_at` is an invalid date, such as 0000-00-00.
 """
 DISCARD: Final = sql(

@@ -78,7 +78,7 @@ OPEN_MEMBERS: Final = sql(
     " LEFT JOIN receiver_task_views AS v FORCE INDEX (PRIMARY) ON v.consumer_name IN ($names)"
     " AND v.queue_id = COALESCE(o.chosen_queue_id, o.queue_id) AND v.task_id = o.task_id"
     f" WHERE j.join_id IN ($ids) AND m.state <> '{SUCCEEDED}' AND (m.state <> '{PENDING}' OR v.state IS NOT NULL"
-    f" OR o.state IS NULL OR o.state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') OR o.reason IS NOT NULL)"
+    f" OR o.state IS NULL OR o.state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') OR o.reason <> '')"
 )
 """The members that have not succeeded. A pending one is only returned if its outbox row or its view may have news."""
 FIRST_PENDING_MEMBERS: Final = sql(

@@ -6,7 +6,7 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
-from receiver import App
+from receiver import App, outbox
 from receiver.core.records.outbox.replayed import UNCHECKED, UNKNOWN_TO_ORBIT
 from receiver.outbox import progress
 from tests.support.database.admin import named_rows
@@ -22,7 +22,10 @@ mail = app.task("mail")(lambda payload: None)
 def ordered(tx, event):
     for number in os.environ.get("MAILS", "1").split():
         execute = tx.execute if number == "1" else tx.execute_later
-        execute(mail.statement(int(number)))
+        if number.startswith("bonus"):
+            execute(outbox.task("mail", 0, key=f"{number}-{event.key}"))
+        else:
+            execute(mail.statement(int(number)))
 
 
 @pytest.fixture
@@ -77,6 +80,18 @@ async def test_an_unknown_task_waits_until_a_person_releases_it(application, run
     async with application.receiver(app):
         await application.all_submitted()
     assert await application.tasks() == sorted([first, new, "order"])
+
+
+async def test_a_key_that_the_function_has_chosen_is_compared_too(application, run, first):
+    async with OrbitClient.from_environment(application.variables) as client:
+        await client.submit("mail", 0, key="bonus1-order")
+
+    _, status = await run("replay --missing", "status", mails="bonus1 bonus2")
+    async with application.receiver(app):
+        await application.until(**{"bonus1-order": "submitted"})
+
+    assert (status.code, await states(application)) == (1, {"bonus1-order": "submitted", "bonus2-order": "refused"})
+    assert await application.tasks() == sorted([first, "order", "bonus1-order"])
 
 
 async def test_the_tasks_of_a_result_that_was_never_acknowledged_are_sent(application, run, api):

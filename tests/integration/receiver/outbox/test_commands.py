@@ -4,6 +4,7 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
+from receiver.core.records.outbox.states import MAY_EXIST
 from receiver.core.restore.lost_tasks import RECENT_ROWS
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
@@ -33,7 +34,10 @@ async def test_a_refused_task_is_reported_until_it_is_retried_or_discarded(appli
         await application.until(taken="refused", damaged="submitted")
         assert [one.code for one in await run("outbox discard taken", "status")] == [0, 0]
 
+        await sql(application.platform, "UPDATE tasks SET created_at = '2020-01-01' WHERE operation_key = 'taken'")
         await application.commit("taken", payload="another")
+        await application.until(taken="refused")  # only an operator knows that Orbit's task is the same work
+        await run("outbox retry taken")
         await api.cancel(found["good"]["task_id"])
         await application.all_submitted()
         await eventually(lambda: application.sql("SELECT 1 FROM receiver_task_views"))
@@ -127,6 +131,7 @@ async def test_retention_explains_an_old_task_with_a_new_row_but_no_new_task(app
         await client.submit("charge", 0, key="old")
     await sql(application.platform, "INSERT INTO queue_removals VALUES (%s, UTC_TIMESTAMP(6))", application.queue_id)
     await application.commit("old", "new")
+    await application.sql("UPDATE receiver_outbox SET reason = %s", MAY_EXIST)
     async with application.receiver():
         await application.all_submitted()
     await forget(application, "old", "new")
