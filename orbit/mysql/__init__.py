@@ -5,6 +5,7 @@ exchange, user_statements          a transaction's texts and answers, and whethe
 pool, abandoned                    lanes for many callers, and a limit on the sessions that wait for a COMMIT
 allowance                          a limit on the connections that several lanes keep open together
 group_commit, batch_line           commands that arrive together share one transaction
+dump_fence                         whether a dump is half loaded
 statement, rows, literals          statements that are compiled once and sent as text
 errors                             what an error means at each stage of a transaction
 explanations                       what an error means for an operator, and what to do about it

@@ -137,13 +137,14 @@ async def test_a_slow_statement_is_the_handlers_failure_also_if_another_server_a
 
 async def test_the_fence_pauses_for_a_dump_and_goes_on_after_a_start(receiver):
     settings = replace(load_consume_settings(variables_without_orbit(receiver.dsns.run)), handler=print)
+    lower = "UPDATE 0_receiver_fence SET raised_at = raised_at - INTERVAL 1 {} WHERE consumer_name <> ''"
     running, starting = Fence(settings.scope), Fence(settings.scope)
     async with LanePool(receiver.dsns.run, 2, name="test") as lanes:
         await running.resume(lanes)
         await running.advance(lanes)
         await lanes.read(running.check_server, budget_s=30)
         await lanes.read(running.check, budget_s=30)
-        await receiver.sql("UPDATE 0_receiver_fence SET raised_at = raised_at - INTERVAL 1 HOUR")
+        await receiver.sql(lower.format("HOUR"))
         with pytest.raises(Refusal):
             await lanes.read(running.check, budget_s=30)
         # The row is not marked as paused yet, so only the order of the readings tells this start from the first.
@@ -151,7 +152,7 @@ async def test_the_fence_pauses_for_a_dump_and_goes_on_after_a_start(receiver):
         await running.advance(lanes)
         assert not running.went_back
         # A dump also brings back the note of a start, which must not end the pause.
-        await receiver.sql("UPDATE 0_receiver_fence SET raised_at = raised_at - INTERVAL 1 MICROSECOND")
+        await receiver.sql(lower.format("MICROSECOND"))
         for _ in range(2):
             with pytest.raises(Refusal):
                 await running.advance(lanes)

@@ -1,8 +1,4 @@
-"""The two tables by which an embedded Orbit knows that a dump is being loaded.
-
-A dump replaces the tables in the order of their names, so these two come first and last. Each has one row, and one
-transaction changes both. So they are equal in every consistent dump, and differ while an older one is being loaded.
-"""
+"""The two tables by which an embedded Orbit knows that a dump is being loaded; see `orbit.mysql.dump_fence`."""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -11,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from sqlalchemy import inspect
 
+from orbit.mysql.dump_fence import FenceTables, Marks
 from orbit.mysql.statement import Statement
 from orbit.protocol.embedded import FENCE_TABLE
 from orbit.protocol.json.values import new_id
@@ -21,11 +18,8 @@ if TYPE_CHECKING:
 FIRST: Final = FENCE_TABLE
 LAST: Final = "zzz_orbit_fence"
 
-LOADING: Final = (
-    "a backup is being loaded into the database. If none is, the last one was not loaded completely, or a worker has"
-    " run meanwhile: stop all workers, and load it again. To go on with the tables as they are, although tasks may then"
-    f" be lost or run twice, drop the tables {FIRST} and {LAST}, and run `receiver migrate`"
-)
+TABLES: Final = FenceTables(FIRST, LAST, "CONCAT(number, ' ', mark)", risk="tasks may then be lost or run twice")
+LOADING: Final = TABLES.loading_reason
 
 READ: Final = Statement(f"SELECT number FROM {FIRST} JOIN {LAST} USING (id, number, mark)")
 """The number of both rows, or nothing if they differ."""
@@ -33,10 +27,6 @@ RAISE: Final = tuple(
     Statement(f"UPDATE {name} SET number = number + 1, mark = %s WHERE id = 1", ("mark",)) for name in (FIRST, LAST)
 )
 """Two statements, because nodes deadlock with one for both tables."""
-PRESENT: Final = Statement(
-    "SELECT table_name FROM information_schema.tables"
-    f" WHERE table_schema = DATABASE() AND table_name IN ('{FIRST}', '{LAST}')"
-)
 
 _CREATE: Final = """
     CREATE TABLE IF NOT EXISTS {} (
@@ -50,13 +40,13 @@ _CREATE: Final = """
 
 def is_half_loaded(connection: Connection) -> bool:
     """Return whether the two tables differ. They do not if neither has a row, as before an installation."""
-    filled = _filled(connection)
-    return len(filled) == 1 or (len(filled) == 2 and not connection.exec_driver_sql(READ.text).all())
+    return _read_marks(connection).differ
 
 
 def install(connection: Connection) -> None:
     """Create the fence, unless one of its tables has a row. An interruption is safe."""
-    if _filled(connection):
+    marks = _read_marks(connection)
+    if marks.differ or marks.agree:
         return
     for name in (FIRST, LAST):
         connection.exec_driver_sql(_CREATE.format(name))
@@ -66,10 +56,7 @@ def install(connection: Connection) -> None:
     connection.commit()
 
 
-def _filled(connection: Connection) -> list[str]:
-    present = inspect(connection).get_table_names()
-    return [
-        table
-        for table in (FIRST, LAST)
-        if table in present and connection.exec_driver_sql(f"SELECT 1 FROM {table}").all()
-    ]
+def _read_marks(connection: Connection) -> Marks:
+    present = {FIRST, LAST}.intersection(inspect(connection).get_table_names())
+    first, last = connection.exec_driver_sql(TABLES.select_marks(present).text).one()
+    return Marks(first, last, len(present))

@@ -12,8 +12,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.error_numbers import NO_SUCH_TABLE
-from orbit.mysql.errors import DatabaseError, NotCommitted, Stage, log_fields
+from orbit.mysql.errors import DatabaseError, Stage, log_fields
 from orbit.mysql.transaction import Precondition
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
@@ -30,7 +29,6 @@ if TYPE_CHECKING:
 AFTER_WORK_S: Final = 1.0
 AT_REST_S: Final = 10.0
 """The fence is raised this often. The load of a dump that is newer than the last raise cannot be noticed."""
-LOOK_S: Final = 1.0
 CALL_S: Final = 5.0
 
 _WENT_BACK: Final = "the database is going back to an earlier state"
@@ -117,13 +115,9 @@ async def is_loading(pool: LanePool) -> bool:
 
     Raises UnknownSchema if the database has no fence at all, and NotCommitted. Safe to cancel.
     """
-    try:
-        return not await pool.read(lambda tx: tx.fetch(sql.READ), budget_s=CALL_S)
-    except NotCommitted as failure:
-        if failure.errno != NO_SUCH_TABLE:
-            raise
-    if await pool.read(lambda tx: tx.fetch(sql.PRESENT), budget_s=CALL_S):
-        return True
+    marks = await sql.TABLES.read(pool)
+    if marks.tables:
+        return not marks.agree
     await check_schema(pool)
     raise UnknownSchema(f"the tables {sql.FIRST} and {sql.LAST} are missing; run `receiver migrate`")
 
@@ -139,10 +133,5 @@ async def wait_for_load(pool: LanePool) -> None:
     if not await is_loading(pool):
         return
     _log.warning("waiting for a restore", reason=sql.LOADING)
-    while True:
-        await asyncio.sleep(LOOK_S)
-        # A load can lock the tables, and a second try can begin by dropping the database.
-        with suppress(NotCommitted, UnknownSchema):
-            if not await is_loading(pool):
-                _log.info("the restore is over")
-                return
+    await sql.TABLES.wait_until(pool, lambda marks: marks.agree)
+    _log.info("the restore is over")

@@ -54,6 +54,7 @@ from receiver.core.repair.results import finish_discards
 from receiver.core.restore.deliveries import discarded_in_orbit, fetch_events
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Never
 
     from orbit.sdk import OrbitClient
@@ -121,13 +122,13 @@ class EarlyRetry:
                 if cause != RETRYING:
                     await self._make_due(cause)
 
-    async def run(self, *, embedded: bool) -> Never:
-        """Probe causes and take over events until cancelled. Safe to cancel."""
+    async def run(self, *, embedded: bool, is_held_back: Callable[[], bool]) -> Never:
+        """Probe causes and take over events until cancelled, but not while deliveries are held back. Safe to cancel."""
         async with asyncio.TaskGroup() as group:
             if self._queue.has_handler:
                 every_s = EMBEDDED_TAKE_OVER_INTERVAL_S if embedded else TAKE_OVER_INTERVAL_S
-                group.create_task(self._keep_taking_over(every_s), name="receiver-take-over")
-            await self._keep_probing_causes()
+                group.create_task(self._keep_taking_over(every_s, is_held_back), name="receiver-take-over")
+            await self._keep_probing_causes(is_held_back)
         raise AssertionError("both loops only end with an exception")
 
     @watched("requested retries")
@@ -146,11 +147,13 @@ class EarlyRetry:
                     await self._process_requests(draining)
 
     @watched("take-over")
-    async def _keep_taking_over(self, every_s: float) -> Never:
+    async def _keep_taking_over(self, every_s: float, is_held_back: Callable[[], bool]) -> Never:
         """Poll the quarantine for events whose task type another receiver did not know, and try each one once."""
         seen: set[str] = set()  # the open entries that need no further try by this loop
         while True:
             await asyncio.sleep(every_s)
+            if is_held_back():
+                continue
             with suppress(OrbitError, DatabaseError):  # the probing loop reports Orbit's permanent errors
                 open_ids = set() if self._queue.health.outage else await self._quarantine.open_delivery_ids()
                 undecided = await self._take_over(open_ids - seen)
@@ -187,11 +190,13 @@ class EarlyRetry:
         return undecided
 
     @watched("early retries")
-    async def _keep_probing_causes(self) -> Never:
+    async def _keep_probing_causes(self, is_held_back: Callable[[], bool]) -> Never:
         """Periodically try one failed event of each cause, and bring Orbit's discards and ours into line."""
         has_failures = True
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
+            if is_held_back():
+                continue
             try:
                 # Only ask Orbit if there may be failures: the last round found some, or the quarantine, which all
                 # processes write to, has open entries.

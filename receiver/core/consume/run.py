@@ -29,6 +29,7 @@ from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.hangs import HangWatch
 from receiver.core.observe.monitor import Monitor
 from receiver.core.restore.gap import end_gap_if_empty
+from receiver.core.restore.loading import wait_for_load
 from receiver.core.setup.binding import bind
 from receiver.core.setup.connections import warn_of_limit
 from receiver.core.setup.last_handler import record_configured_handler
@@ -80,11 +81,12 @@ async def consume(
 
     Raises CannotListen, StartRefused, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError
     or DatabaseError before it takes any deliveries, and OrbitError if Orbit permanently refuses this consumer. During
-    outages of Orbit or the database, it waits.
+    outages of Orbit or the database, and while a dump is half loaded, it waits.
     """
 
     async def decide_mode() -> None:
         nonlocal settings
+        await wait_for_load(settings.dsn)
         settings = await with_mode(
             settings, writes=ALL_TABLES, inbox_suffices=settings.handler is None and page is None
         )

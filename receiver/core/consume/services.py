@@ -8,8 +8,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from orbit.mysql.errors import DatabaseError
+from orbit.runtime.advice import as_typed
 from orbit.runtime.progress import watched
-from orbit.sdk import EventConsumer, OrbitClient
+from orbit.sdk import OrbitClient
 from receiver import features
 from receiver.core.consume.database import Database
 from receiver.core.consume.early_retry import EarlyRetry
@@ -67,6 +68,9 @@ class Services:
         hangs.is_outage = lambda: path.queue.health.outage
         self.has_metrics = has_metrics
         self.monitor = self._create_monitor(hangs)
+        database.fence.after_restore = self._loss_watch.hold_back
+        if settings.handler is not None:
+            self.monitor.add_check("loss", lambda: as_typed(self._loss_watch.holds_back or "") or None)
         # The metrics cover the whole database, which other processes may use with other features.
         for feature in features.installed() if has_metrics else features.in_use():
             if not settings.inbox_only:
@@ -89,6 +93,7 @@ class Services:
         for start in () if self.settings.inbox_only else (self._loss_watch.start, self._early_retry.start):
             if not await shutdown.unless(start()):
                 return False
+        self._pause_or_resume()
         return await shutdown.unless(log_leased_results(self.client, self.settings.subscription_id))
 
     def loops(self) -> list[Coroutine[Any, Any, Never]]:
@@ -97,13 +102,13 @@ class Services:
         lanes, fence = database.lanes, database.fence
         advance_fence = None if settings.inbox_only else partial(fence.advance, lanes)
         loops = [
-            _pause_in_outages(path.queue.health, path.consumer, path.store, database.probe, advance_fence),
+            _pause_in_outages(path.queue.health, self._pause_or_resume, path.store, database.probe, advance_fence),
             watched("spare connections")(settings.allowance.close_spare)(),
         ]
         if settings.inbox_only:
             return loops
         loops += [
-            self._early_retry.run(embedded=settings.embedded),
+            self._early_retry.run(embedded=settings.embedded, is_held_back=lambda: bool(self._loss_watch.holds_back)),
             self._early_retry.follow_requests(self.draining),
             keep_recording_mistakes(settings.mistakes, lanes, settings.scope),
             *(loop for service in self.monitor.services for loop in service.loops()),
@@ -131,6 +136,12 @@ class Services:
         finally:
             await self._loss_watch.close()
 
+    def _pause_or_resume(self) -> None:
+        if self._path.queue.health.outage or self._loss_watch.holds_back:
+            self._path.consumer.pause()
+        else:
+            self._path.consumer.resume()
+
     def _create_loss_watch(self, loss_check: LossCheck) -> LossWatch:
         settings, database, health = self.settings, self.database, self._path.queue.health
         check_tables = partial(are_tables_consistent, settings.dsn, Scope(**settings.scope), settings.allowance)
@@ -142,6 +153,8 @@ class Services:
             recovery.replay_missing if settings.replays_automatically else None,
             recovery.before_check,
             embedded=settings.embedded,
+            in_order=settings.handler is not None,
+            on_hold_change=self._pause_or_resume,
             on_complete=database.fence.note_complete,
             on_loss=recovery.check_loss if settings.replays_automatically else None,
         )
@@ -168,7 +181,7 @@ class Services:
 @watched("outage check")
 async def _pause_in_outages(
     health: Health,
-    consumer: EventConsumer,
+    pause_or_resume: Callable[[], None],
     store: Store,
     probe: Probe,
     advance_fence: Callable[[], Awaitable[None]] | None,
@@ -186,6 +199,6 @@ async def _pause_in_outages(
     while True:
         # Looking up no events serves as a ping, by which an idle receiver notices an outage.
         await health.until_outage(partial(store.recorded, ()))
-        consumer.pause()
+        pause_or_resume()
         await health.until_available(is_outage_over)
-        consumer.resume()
+        pause_or_resume()

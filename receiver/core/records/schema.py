@@ -335,6 +335,17 @@ receiver_retries: Final = Table(
     **_OPTIONS,
 )
 
+receiver_last_fence: Final = Table(
+    "zzz_receiver_fence",
+    metadata,
+    Column(
+        "id", TINYINT(), primary_key=True, autoincrement=False, nullable=False, comment="固定为 1，本表最多只有一行"
+    ),
+    _time_column("raised_at", comment="与 0_receiver_fence 中全库共用的一行同时推进；两者不同表示备份尚未导入完毕"),
+    comment="Result Inbox, version 17",
+    **_OPTIONS,
+)
+
 
 def shapes_of(*tables: Table) -> dict[str, TableShape]:
     return {table.name: expected_shape(table) for table in tables}

@@ -10,9 +10,10 @@ of the transaction's rows or none.
 A reading before the handler would save a round trip, but is not enough: DELETE and INSERT do not wait for its metadata
 lock. It would even hide a parallel loader, which waits for that lock with the fence, and replaces the other tables.
 
-Nothing in the database shows when a restore is over. An operator declares that, by starting a receiver or running a
-replay. Until then the process pauses, whatever happens to the row or the server. `receiver.core.restore.fence_state`
-has the rules for both the beginning and the end.
+An operator declares that a restore is over, by starting a receiver or running a replay. Until then the process pauses,
+whatever happens to the row or the server. `receiver.core.restore.fence_state` has the rules for both the beginning and
+the end. That declaration is refused while the marks in the first and the last table of a dump differ. But marks that
+agree end no pause, because a loader need not keep the order of the tables.
 
 If Orbit is embedded in the same database, the process ends instead of pausing, and the Orbit node of the next process
 waits for the restore.
@@ -95,19 +96,27 @@ class Fence:
         # late answer to an earlier query only changes the old one, and cannot begin the pause again.
         self._state: FenceState | None = None
         self._events_stored = asyncio.Event()
+        self.after_restore: Callable[[], object] = lambda: None
+        """Called when `advance` learns that another process has declared a restore over."""
 
     @classmethod
     async def joined(cls, lanes: Lane | LanePool, scope: Mapping[str, str]) -> Fence:
         """Return the view of a repair, which must not declare a restore over. Raise Refusal if one is under way.
 
-        That shows in a paused row, or in a fence that is missing or lower than the last start has left it.
+        That shows in marks that differ, in a paused row, or in a fence that is missing or lower than the last start has
+        left it.
         """
+        if await fence.TABLES.is_half_loaded(lanes):
+            raise Refusal(fence.TABLES.loading_reason)
         view = cls(scope)
         # In this order, because a start raises the fence before it stores its reading.
         resumed = await lanes.read(view._read_last_resume, budget_s=CALL_TIMEOUT_S)
         reading = await lanes.read(view._read, budget_s=CALL_TIMEOUT_S)
         if is_restoring(reading, resumed):
             raise Refusal(_RESTORING_REASON)
+        if reading is None:  # no receiver has started under this name, but the first mark is a fence too
+            view = cls(fence.SHARED_SCOPE)
+            reading = await lanes.read(view._read, budget_s=CALL_TIMEOUT_S)
         view._state = None if reading is None else FenceState(reading)
         return view
 
@@ -116,9 +125,14 @@ class Fence:
         return self._state is not None and self._state.restoring
 
     async def resume(self, lanes: Lane | LanePool) -> None:
-        """Declare that no restore is running. This also lets the other instances of the receiver go on."""
+        """Declare that no restore is running. This also lets the other instances of the receiver go on.
+
+        Raise Refusal if a dump is half loaded.
+        """
 
         async def work(transaction: Transaction) -> FenceReading | None:
+            if (marks := await fence.TABLES.read_in(transaction)).differ:
+                raise Refusal(fence.TABLES.loading_reason)
             await transaction.execute(fence.RESUME, self._scope)
             reading = await self._read(transaction)
             # An instance that has noticed the restore, but has not marked the row as paused yet, learns from this
@@ -126,6 +140,10 @@ class Fence:
             await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(reading).decode())
             if self._has_handler:  # the row is missing at the first start, and in a backup from before that
                 await state.create_turn(transaction, self._scope["consumer_name"])
+            if marks.agree:
+                await fence.raise_marks(transaction, marks)
+            elif await state.read_embedded_queue(transaction) is None:
+                await fence.create_marks(transaction)
             return reading
 
         reading = await lanes.run(work, budget_s=CALL_TIMEOUT_S)
@@ -210,6 +228,7 @@ class Fence:
             fence_state.note(before, reading)
             if is_over and reading is not None and self._state is fence_state:
                 self._state = FenceState(reading)
+                self.after_restore()
         if self._can_pause and self.went_back:
             raise Refusal(_RESTORING_REASON)
 
@@ -255,12 +274,18 @@ class Fence:
         if (reading := await self._read_and_note(transaction, fence_state)) is None:
             return None, False
         is_over = fence_state.restoring and fence_state.is_over(reading, await self._read_last_resume(transaction))
+        marks = None
+        if is_over or not fence_state.restoring:  # otherwise, a missing last table must not keep the row from PAUSE
+            marks = await fence.TABLES.read_in(transaction)
+            if marks.differ:
+                fence_state.restoring, is_over = True, False
         # Both statements move the row's time to at least `seen`, the highest that this process knows. A dump may
         # replace the row after it was read, so both have a condition. RAISE only changes a row that is not paused and
         # not below `least`, or it would hide a restore. PAUSE only changes a row that still has the time `found`.
         values: dict[str, str | datetime] = {**self._scope, "seen": fence_state.seen.raised_at}
-        if is_over or not fence_state.restoring:
+        if marks is not None and not marks.differ:
             await transaction.execute(fence.RAISE, values | {"least": reading.raised_at if is_over else lowest_allowed})
+            await fence.raise_marks(transaction, marks)
         elif self._can_pause:
             await transaction.execute(fence.PAUSE, values | {"found": reading.raised_at})
         after = await self._read(transaction)

@@ -12,19 +12,23 @@ them, so a later check must list them again.
 
 from __future__ import annotations
 
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from orbit.protocol.http.acknowledged import Checkpoint
+from orbit.sdk import DeliveryState
+from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records import event_sql, state
-from receiver.core.restore.deliveries import events_in_orbit, fetch_events, find_retried
+from receiver.core.records.quarantine import MAX_EVENTS
+from receiver.core.restore.deliveries import events_in_orbit, fetch_events, find_retried, record_events
 from receiver.core.restore.exemptions import read_exemptions
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.setup.names import read_names
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import AsyncGenerator, Mapping
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -89,6 +93,43 @@ class LossCheck:
                 return await self._find_missing_since(progress, advance=advance)
             except _CheckpointMoved:
                 continue
+
+    async def awaits_replay(self) -> bool:
+        """Return whether any missing event has yet to be tried. One in the quarantine has failed, and holds none up.
+
+        Raises OrbitError and NotCommitted. Safe to cancel.
+        """
+        # The quarantine can exceed MAX_EVENTS a little.
+        refused = {entry.event_id for entry in await Quarantine(self._lanes, **self._scope).list_open(2 * MAX_EVENTS)}
+        async with aclosing(self._missing_by_page()) as pages:
+            async for missing in pages:
+                if not refused.issuperset(missing):
+                    return True
+        return False
+
+    async def give_up_missing(self) -> int:
+        """Have all missing events discarded in Orbit, so that no check or replay looks for them. Return their number.
+
+        The caller must check the binding and the fence. Raises what `find_missing` does. Safe to cancel and to repeat.
+        """
+        count = 0
+        async for missing in self._missing_by_page():
+            count += len(await record_events(self._client, self._subscription_id, missing, DeliveryState.DISCARDED))
+        await self.permanent_losses.dismiss()  # those that were recorded as missing can now no longer be fetched
+        return count
+
+    async def _missing_by_page(self) -> AsyncGenerator[list[str]]:
+        """Yield the missing events of each page after the stored checkpoint. This only reads."""
+        progress = await self._lanes.read(self._load_progress, budget_s=CALL_S)
+        checkpoint = progress.checkpoint
+        while True:
+            page = await self._client.list_acknowledged(self._subscription_id, checkpoint)
+            absent, _ = await self._compare_page(progress, page, save=False)
+            exempt = await self.find_exempt(absent)
+            yield [event_id for event_id in absent if event_id not in exempt]
+            if page.next is msgspec.UNSET:
+                return
+            checkpoint = page.next
 
     async def find_exempt(self, event_ids: list[str]) -> set[str]:
         """Return those of these events that are not lost, although the inbox lacks them under this receiver's name."""

@@ -55,14 +55,8 @@ class Recovery:
         with self._pausing_on_refusal():
             await self.fence.check_loss(self.lanes)
 
-    async def replay_missing(self, take_deliveries: Callable[[], object]) -> None:
-        """Replay all events that were acknowledged and are not stored, unless a restore is still running.
-
-        A receiver that is starting takes no new events from Orbit until this method calls `take_deliveries`, or
-        returns. So a handler gets the replayed results before newer ones.
-        """
-        if self.settings.handler is None:  # without a handler, the order does not matter
-            take_deliveries()
+    async def replay_missing(self) -> None:
+        """Replay all events that were acknowledged and are not stored, unless a restore is still running."""
         # The subscription may have been bound to another receiver since the start.
         await check_binding(self.client, self.lanes, self.settings)
         await self.fence.advance(self.lanes)

@@ -24,9 +24,19 @@ EMBEDDED_EVERY_S: Final = 60.0
 It can be longer, because a restore then sets back Orbit's tables together with the inbox, and so loses no acknowledged
 event. Orbit's server also notices such a restore by itself.
 """
-START_S: Final = 3.0
-"""How long `start` waits for the first check. A longer check goes on while the receiver takes deliveries."""
+HOLDING_EVERY_S: Final = 2.0
+"""The time between two checks while deliveries are held back, so that they go on soon after a replay."""
 MAX_RETRY_DELAY_S: Final = 600.0
+
+_UNCHECKED: Final = "no results are taken until it is known that none are lost"
+_AWAITS_REPLAY: Final = (
+    "no results are taken, because earlier ones are lost, which your handler must get first. Run"
+    " `receiver replay --missing`, or give them up with `receiver dismiss --missing`"
+)
+_LOST_FOR_GOOD: Final = (
+    "no results are taken, because earlier ones are lost, and Orbit no longer has them. Load a newer backup, or accept"
+    " the loss with `receiver dismiss`"
+)
 
 _log: Final = get_logger("receiver.restore.watch")  # users' filters know this name
 
@@ -38,8 +48,12 @@ class LossWatch:
     - `on_complete` runs if the check has compared all acknowledged events, and none is missing. A check can also stop
       before the newest ones, which it leaves to the next round. Then neither this nor `on_loss` runs.
     - `on_loss` runs if some are missing.
-    - `repair` replays the missing events. It gets a callback, with which it can let `start` return early. It is None if
-      automatic replays are switched off, and the loss is then only reported.
+    - `repair` replays the missing events. It is None if automatic replays are switched off, and the loss is then only
+      reported.
+    - `on_hold_change` runs whenever `holds_back` may have changed.
+
+    With `in_order`, which is for a handler, newer results must not overtake lost ones. So after a start and after
+    `hold_back`, `holds_back` says why no delivery may be taken, until a whole check finds nothing to wait for.
 
     `missing` is a lower bound for the lost events that Orbit still has, and is None before the first check.
     `lost_for_good` is a lower bound for those that Orbit has deleted too.
@@ -48,10 +62,12 @@ class LossWatch:
     def __init__(
         self,
         check: LossCheck,
-        repair: Callable[[Callable[[], object]], Awaitable[object]] | None,
+        repair: Callable[[], Awaitable[object]] | None,
         before: Callable[[], Awaitable[object]] | None = None,
         *,
         embedded: bool = False,
+        in_order: bool = False,
+        on_hold_change: Callable[[], object] = lambda: None,
         on_complete: Callable[[], object] = lambda: None,
         on_loss: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
@@ -61,7 +77,10 @@ class LossWatch:
         self._before = before
         self._check = check
         self._repair = repair
-        self._first_check_done = asyncio.Event()
+        self._in_order = in_order
+        self._on_hold_change = on_hold_change
+        self.holds_back: str | None = None
+        self._hold_renewed = asyncio.Event()
         self._may_start = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._repair_attempts = 0
@@ -73,13 +92,17 @@ class LossWatch:
     async def start(self) -> None:
         """Check now, and then periodically until `close`.
 
-        The receiver takes no deliveries until this returns, so that its handler gets replayed results before newer
-        ones. If the first check ends within START_S and starts a repair, this also waits for that, without a limit.
+        This returns after the first check, and with `in_order` after the repair that it starts, also if they fail.
         """
+        self.holds_back = _UNCHECKED if self._in_order else None
         self._task = asyncio.create_task(self._run(), name="receiver-loss")
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._first_check_done.wait(), START_S)
-            await self._may_start.wait()
+        await self._may_start.wait()
+
+    def hold_back(self) -> None:
+        """With `in_order`, hold deliveries back until a check that begins after this call has passed."""
+        if self._in_order:
+            self._hold_renewed.set()
+            self._set_hold(self.holds_back or _UNCHECKED)
 
     async def close(self) -> None:
         """Interrupt a check or a repair. The next start finds what is left."""
@@ -99,25 +122,45 @@ class LossWatch:
                 if type(error) is not logged_error_type:
                     _log.warning("missing events not checked", reason=reason)
                 logged_error_type = type(error)
-            self._first_check_done.set()
             self._may_start.set()
-            with idle():
-                await asyncio.sleep(self.every_s)
+            with idle(), suppress(TimeoutError):
+                async with asyncio.timeout(min(self.every_s, HOLDING_EVERY_S) if self.holds_back else self.every_s):
+                    await self._hold_renewed.wait()
 
     async def _run_round(self) -> None:
+        self._hold_renewed.clear()
         if self._before is not None:
             await self._before()
         await self._compare()
-        self._first_check_done.set()
+        if not self._in_order:
+            self._may_start.set()
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
             with idle():  # a replay waits for its own tasks until it is complete
-                await self._repair(self._may_start.set)
+                await self._repair()
             # The repairs back off, because each reads everything again. That is in vain if an event stays missing
             # because the handler always refuses it.
             self._retry_at = clock() + backoff(self._repair_attempts, EVERY_S, MAX_RETRY_DELAY_S)
             self._repair_attempts += 1
             await self._compare()
+        if self.holds_back:
+            await self._review_hold()
+
+    async def _review_hold(self) -> None:
+        reason = None
+        if not self._check.found_all and await self._check.awaits_replay():
+            reason = _AWAITS_REPLAY
+        elif self.lost_for_good and self._repair is None:  # automatic replays are for going on without an operator
+            reason = _LOST_FOR_GOOD
+        if self._hold_renewed.is_set():  # this round may have read the tables before the restore
+            return
+        if reason is not None and reason != self.holds_back:
+            _log.error("waiting for a replay", reason=reason)
+        self._set_hold(reason)
+
+    def _set_hold(self, reason: str | None) -> None:
+        self.holds_back = reason
+        self._on_hold_change()
 
     async def _compare(self) -> None:
         missing = await self._check.find_missing(advance=True)

@@ -1,6 +1,7 @@
 import pytest
 
 from tests.support.database.admin import named_rows as sql
+from tests.support.receiver.fixtures.history import history  # noqa: F401 - a fixture
 from tests.support.receiver.fixtures.process import cancelled_task, receiver_variables, subscribe, until_deliveries
 
 

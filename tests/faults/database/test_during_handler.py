@@ -126,7 +126,7 @@ async def test_a_restore_of_all_tables_at_once_doubles_no_row(receiver, instance
     async with instance.in_handler(1) as storing:
         loading = {
             table: asyncio.create_task(asyncio.to_thread(load, dsn, table, tables[table]))
-            for table in ("0_receiver_fence", "accounts", "receiver_inbox", "receiver_task_views")
+            for table in ("0_receiver_fence", "accounts", "receiver_inbox", "receiver_task_views", "zzz_receiver_fence")
         }
         await asyncio.wait_for(asyncio.gather(loading["0_receiver_fence"], loading["accounts"]), DEADLINE_S)
     await asyncio.gather(storing, return_exceptions=True)
@@ -184,7 +184,7 @@ async def test_the_fence_is_raised_after_a_slow_handler(receiver, instance, monk
             # Another transaction ends meanwhile, and has the fence raised too early for this one.
             await receiver.lane().read(instance.fence.check, budget_s=DEADLINE_S)
             assert await asyncio.wait_for(seen.get(), DEADLINE_S) == 0
-            (before,) = await receiver.sql("SELECT raised_at FROM 0_receiver_fence")
+            (before,) = await receiver.sql("SELECT MAX(raised_at) AS raised_at FROM 0_receiver_fence")
         await storing
         assert await asyncio.wait_for(seen.get(), DEADLINE_S) == 1
     finally:

@@ -27,7 +27,7 @@ from tests.support.receiver.fixtures.restores import (
 )
 from tests.support.receiver.handlers import shop_handler
 
-FENCE = "0_receiver_fence"
+FENCE, LAST = "0_receiver_fence", "zzz_receiver_fence"
 CREDIT = {"RECEIVER_HANDLER": f"{shop_handler.__name__}:credit", "RECEIVER_AUTO_REPLAY": "1"}
 PAUSED = message("database unavailable")
 
@@ -84,7 +84,7 @@ async def test_a_storing_transaction_notices_it_by_itself_and_a_start_ends_the_p
     variables, empty = variables | CREDIT, await asyncio.to_thread(dump, shop)
     async with ReceiverProcess("consume", variables=variables) as process:
         await process.logged(message("consuming"))
-        await asyncio.to_thread(restore, shop, {FENCE: empty[FENCE]})
+        await asyncio.to_thread(restore, shop, {FENCE: empty[FENCE], LAST: empty[LAST]})
         tasks = [await cancelled_task(api)]
         await process.logged(PAUSED)
         assert await orders(shop) == {}
@@ -131,7 +131,8 @@ async def test_without_a_handler_it_repairs_itself_but_only_after_the_restore(re
             await asyncio.to_thread(load_table, dsn, table, earlier[table])
         await process.logged(message("replay waits for a restore"), count=2)
         assert len(await receiver.inbox()) == 1
-        await asyncio.to_thread(load_table, dsn, "receiver_task_views", earlier["receiver_task_views"])
+        for table in ("receiver_task_views", LAST):
+            await asyncio.to_thread(load_table, dsn, table, earlier[table])
         await process.logged(BACK)
     assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
 

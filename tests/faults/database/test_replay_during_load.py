@@ -24,13 +24,18 @@ READ_BY_RECEIVER = {"receiver_inbox", "receiver_quarantine", "receiver_state", "
 
 
 class Rounds:
-    """Lets the loss check, and with it the fence, run only when the test says so."""
+    """Lets the loss check, and with it the fence, run only at the start and when the test says so."""
 
     def __init__(self, monkeypatch):
         self._waiting = asyncio.Queue()
         before_check = Recovery.before_check
 
+        has_started = []
+
         async def gated(recovery):
+            if not any(recovery is other for other in has_started):  # a start waits for its first round
+                has_started.append(recovery)
+                return
             turn = asyncio.get_running_loop().create_future()
             self._waiting.put_nowait(turn)
             await turn
@@ -38,7 +43,6 @@ class Rounds:
 
         monkeypatch.setattr(Recovery, "before_check", gated)
         monkeypatch.setattr(watch, "EVERY_S", 0)
-        monkeypatch.setattr(watch, "START_S", 0)
         monkeypatch.setattr(fence, "AFTER_STORING_S", 3600)
 
     async def run_one(self):

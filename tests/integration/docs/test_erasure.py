@@ -194,7 +194,7 @@ class Shop:
 
     async def let_time_pass(self):
         # The fence's time only goes back in a restore.
-        times = "DATA_TYPE = 'datetime' AND GENERATION_EXPRESSION = '' AND TABLE_NAME <> '0_receiver_fence'"
+        times = "DATA_TYPE = 'datetime' AND GENERATION_EXPRESSION = '' AND NOT TABLE_NAME REGEXP '_receiver_fence$'"
         for dsn in (self.platform_dsn, self.database.dsns.admin):
             async with session(dsn) as admin:
                 for table, column in await columns(dsn, times):

@@ -220,7 +220,7 @@ async def test_a_body_that_fails_on_half_restored_tables_does_not_give_up(jobs, 
     async with working(variables) as worker:
         await to_thread(jobs.looking.delay)
         await eventually(lambda: to_thread(journal, jobs, "looking"), bool)
-        await shop.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01'")
+        await shop.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01' WHERE consumer_name <> ''")
         (jobs.FOLDER / "loading").touch()
         await worker.logged(message("failure of a task not recorded"))
         (replayed,) = await ran("replay --missing", variables=variables)

@@ -10,6 +10,7 @@ from typing import NamedTuple
 import pytest
 from sqlalchemy import NullPool, create_engine
 
+from orbit.mysql import dump_fence
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import NotCommitted
@@ -115,17 +116,17 @@ async def test_a_dump_with_the_same_number_from_before_another_restore_is_notice
 
 
 async def test_a_start_waits_until_the_last_table_is_loaded(lane_db, start, monkeypatch):
-    monkeypatch.setattr(module, "LOOK_S", 0.01)
+    monkeypatch.setattr(dump_fence, "LOOK_S", 0.01)
     tables = await asyncio.to_thread(dump, lane_db.admin)
     await (node := await start()).advance()
     await asyncio.to_thread(load_table, lane_db.admin, FIRST, tables[FIRST])
-    looks = []
+    looks, read = [], dump_fence.FenceTables.read
 
-    async def counted(pool):
-        looks.append(await is_loading(pool))
+    async def counted(fence, pool):
+        looks.append(await read(fence, pool))
         return looks[-1]
 
-    monkeypatch.setattr(module, "is_loading", counted)
+    monkeypatch.setattr(dump_fence.FenceTables, "read", counted)
     waiting = asyncio.create_task(wait_for_load(node.pool))
     await eventually(lambda: asyncio.sleep(0, len(looks) > 2))
     assert not waiting.done()

@@ -52,7 +52,7 @@ async def test_a_discard_is_not_reported_once_a_restore_has_begun(history, quara
     read_exemptions = reports.read_exemptions
 
     async def during_a_restore(*arguments):
-        await history.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01'")
+        await history.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01' WHERE consumer_name <> ''")
         return await read_exemptions(*arguments)
 
     monkeypatch.setattr(reports, "read_exemptions", during_a_restore)

@@ -138,8 +138,8 @@ async def test_a_retry_says_that_orbit_has_removed_the_task(shop, failed):
 
 HALF_LOADED = {
     "paused": "UPDATE 0_receiver_fence SET paused = 1",
-    "lower": "UPDATE 0_receiver_fence SET raised_at = '2020-01-01'",
-    "empty": "DELETE FROM 0_receiver_fence",
+    "lower": "UPDATE 0_receiver_fence SET raised_at = '2020-01-01' WHERE consumer_name <> ''",
+    "empty": "DELETE FROM 0_receiver_fence WHERE consumer_name <> ''",
     "dropped": "DROP TABLE 0_receiver_fence",
 }
 
@@ -162,7 +162,7 @@ async def test_no_repair_runs_during_a_restore(shop, failed, fence):
         "dismiss",
     ):
         answer = await shop.run(command, variables)
-        assert (answer.code, "receiver replay --missing" in str(answer.said)) == (1, True), answer
+        assert (answer.code, "a backup is being" in str(answer.said)) == (1, True), answer
 
     assert (await shop.run("verify --platform --ignore event_refused")).code == (fence in {"paused", "dropped"})
     assert (await back_up(shop), await state_in_orbit(shop)) == (before, "LEASED")

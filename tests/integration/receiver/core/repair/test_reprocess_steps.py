@@ -82,7 +82,7 @@ async def test_a_restore_that_begins_during_a_run_ends_it(history, events):
     await Fence(history.scope).resume(history.lanes)
 
     async def handler(_transaction, _event):
-        await history.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01'")
+        await history.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01' WHERE consumer_name <> ''")
 
     with closing(SubjectIndex()) as index:
         run = ReprocessRun(history.receiver.lane(), index, dict(history.scope), "fix", Handler(handler))

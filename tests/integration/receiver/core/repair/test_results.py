@@ -19,7 +19,7 @@ from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import message
 
 UNKNOWN = "0" * 32
-FENCE = "0_receiver_fence"
+FENCES = ("0_receiver_fence", "zzz_receiver_fence")
 
 
 class Page:
@@ -149,7 +149,7 @@ async def test_a_request_waits_for_the_end_of_a_restore(shop, page):
     await shop.tables.sql("DELETE FROM broken")
     async with shop.receiver() as process:
         await process.logged(message("consuming"))
-        await asyncio.to_thread(restore, shop.tables.dsns.admin, {FENCE: backup[FENCE]})
+        await asyncio.to_thread(restore, shop.tables.dsns.admin, {table: backup[table] for table in FENCES})
         await page.retry(delivery_id)
         await process.logged(message("database unavailable"))
         assert (await shop.orders(), await page.requested()) == ({}, {delivery_id})

@@ -11,8 +11,9 @@ from receiver.core.setup.admission import Refusal
 from tests.support.processes.waiting import DEADLINE_S, eventually
 
 TABLE = "0_receiver_fence"
-LOWER = f"UPDATE {TABLE} SET raised_at = raised_at - INTERVAL 1 HOUR"
-RESTORES = {"lower": LOWER, "no row": f"DELETE FROM {TABLE}", "no table": f"RENAME TABLE {TABLE} TO away"}
+OWN_ROW = "WHERE consumer_name <> ''"
+LOWER = f"UPDATE {TABLE} SET raised_at = raised_at - INTERVAL 1 HOUR {OWN_ROW}"
+RESTORES = {"lower": LOWER, "no row": f"DELETE FROM {TABLE} {OWN_ROW}", "no table": f"RENAME TABLE {TABLE} TO away"}
 
 
 class Halted(Exception):
@@ -46,7 +47,7 @@ async def write(history, begin):
 
 
 async def row(history):
-    (found,) = await history.sql(f"SELECT raised_at, paused FROM {TABLE}")
+    (found,) = await history.sql(f"SELECT raised_at, paused FROM {TABLE} {OWN_ROW}")
     return found
 
 
@@ -83,7 +84,7 @@ async def test_a_known_restore_refuses_before_any_work(history, fence):
 async def test_a_dump_from_before_the_last_advance_is_noticed(history, fence):
     dumped = await row(history)
     await fence.advance(history.lanes)
-    await history.sql(f"UPDATE {TABLE} SET raised_at = %s", dumped["raised_at"])
+    await history.sql(f"UPDATE {TABLE} SET raised_at = %s {OWN_ROW}", dumped["raised_at"])
     with pytest.raises(Refusal):
         await write(history, fence.require)
 
@@ -103,6 +104,35 @@ async def test_another_start_ends_the_pause(history, fence, restore):
     await started(history)
     await fence.advance(history.lanes)
     await write(history, fence.require)
+    assert len(await history.orders()) == 1
+
+
+async def test_marks_that_differ_pause_a_receiver_whose_own_row_is_good(history, fence):
+    await history.sql("UPDATE zzz_receiver_fence SET raised_at = '2020-01-01'")
+    with pytest.raises(Refusal):
+        await fence.advance(history.lanes)
+    with pytest.raises(Refusal):
+        await started(history)
+    assert (await row(history))["paused"]
+
+
+async def test_receivers_that_raise_the_marks_at_once_keep_them_equal(history):
+    async def run(name):
+        fence = Fence(history.scope | {"consumer_name": name})
+        await fence.resume(history.lanes)
+        for _ in range(20):
+            await fence.advance(history.lanes)
+
+    await asyncio.gather(*map(run, "abcd"))
+    assert (await module.fence.TABLES.read(history.lanes)).agree
+
+
+async def test_a_repair_under_a_name_that_has_never_started_notices_a_restore(history, fence):
+    repair = await Fence.joined(history.lanes, history.scope | {"consumer_name": "renamed"})
+    await write(history, repair.require)
+    await history.sql(f"UPDATE {TABLE} SET raised_at = '2020-01-01'")
+    with pytest.raises(Refusal):
+        await write(history, repair.require)
     assert len(await history.orders()) == 1
 
 

@@ -16,7 +16,6 @@ from tests.support.processes.waiting import DEADLINE_S, eventually, until
 @pytest.fixture(autouse=True)
 def quick_rounds(monkeypatch):
     monkeypatch.setattr(watch, "EVERY_S", 0.01)
-    monkeypatch.setattr(watch, "START_S", 4 * DEADLINE_S)
 
 
 @pytest.fixture
@@ -54,18 +53,53 @@ async def test_a_loss_is_logged_once(history, log):
 
 async def test_the_start_waits_for_a_repair(history, log):
     lost = await history.result()
-    async with watching(history, lambda _: history.store(lost)) as started:
+    async with watching(history, lambda: history.store(lost), in_order=True) as started:
         assert (started.missing, log()) == (0, ["events missing", "missing events are back"])
 
 
-async def test_a_repair_can_let_the_start_go_on(history):
-    async def repair(go_on):
-        go_on()
-        await asyncio.Event().wait()
-
+async def test_without_an_order_the_start_waits_for_no_repair(history):
     await history.result()
-    async with watching(history, repair) as started:
+    async with watching(history, asyncio.Event().wait) as started:
+        assert (started.missing, started.holds_back) == (1, None)
+
+
+async def test_a_check_that_fails_holds_deliveries_back_until_one_passes(history):
+    errors = [LookupError()]
+
+    async def before():
+        if errors:
+            raise errors[0]
+
+    async with watching(history, before=before, in_order=True) as started:
+        assert started.holds_back
+        errors.clear()
+        await until(lambda: not started.holds_back)
+
+
+async def test_a_result_that_a_replay_has_refused_holds_nothing_back(history):
+    refused, untried = await history.result(), await history.result()
+    await history.refuse(refused, refused.event_id)
+    async with watching(history, in_order=True) as started:
+        assert started.holds_back
+        await history.store(untried)
+        await until(lambda: not started.holds_back)
         assert started.missing == 1
+
+
+async def test_a_loss_that_is_given_up_holds_nothing_back(history):
+    await history.result()
+    check = LossCheck(history.client, history.lanes, history.scope, history.subscription_id)
+    async with watching(history, in_order=True) as started:
+        assert started.holds_back
+        assert [await check.give_up_missing() for _ in range(2)] == [1, 0]
+        await until(lambda: not (started.holds_back or started.missing or started.lost_for_good))
+
+
+async def test_with_automatic_replays_a_loss_for_good_holds_nothing_back(history):
+    await history.result()
+    await history.remove_in_orbit()
+    async with watching(history, Rounds(), in_order=True) as started:
+        assert (started.lost_for_good, started.holds_back) == (1, None)
 
 
 async def test_a_complete_check_is_announced(history):

@@ -13,7 +13,7 @@ from receiver.core.setup.admission import Refusal
 from tests.support.processes.waiting import DEADLINE_S
 
 LATER = datetime(2100, 1, 1)  # noqa: DTZ001 - as in the database
-LOWER_FENCE = "UPDATE 0_receiver_fence SET raised_at = '2020-01-01'"
+LOWER_FENCE = "UPDATE 0_receiver_fence SET raised_at = '2020-01-01' WHERE consumer_name <> ''"
 
 
 @pytest.fixture

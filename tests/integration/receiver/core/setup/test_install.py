@@ -46,7 +46,8 @@ OF_FEATURES = {
     "receiver_revocations",
     *OF_FLOWS,
 }
-FURTHER = {"0_receiver_fence", "receiver_outbox", "receiver_quarantine", "receiver_state", *OF_FEATURES}
+FENCES = {"0_receiver_fence", "zzz_receiver_fence"}
+FURTHER = {*FENCES, "receiver_outbox", "receiver_quarantine", "receiver_state", *OF_FEATURES}
 ALL_TABLES = {"receiver_inbox", "receiver_task_views", *FURTHER}
 
 
@@ -106,6 +107,7 @@ async def test_identifiers_are_compared_as_bytes_and_documents_are_text(receiver
         ("PRIMARY", 1, "consumer_name"),
         ("PRIMARY", 2, "queue_id"),
         ("PRIMARY", 3, "task_id"),
+        ("PRIMARY", 1, "id"),
     ]
 
 

@@ -57,9 +57,10 @@ async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, o
     missing += [
         f"missing: create the table receiver_{name}" for name in ("receipts", "messages", "failures", "retries")
     ]
-    assert await answer(old.run, "--check") == (1, "missing_steps=15\n", missing)
-    assert await answer(old.init) == (0, "version=16\n", [one.replace("missing", "done") for one in missing])
-    assert await answer(old.run, "--check") == (0, "version=16\n", [NOTHING])
+    missing.append("missing: create the table zzz_receiver_fence")
+    assert await answer(old.run, "--check") == (1, "missing_steps=16\n", missing)
+    assert await answer(old.init) == (0, "version=17\n", [one.replace("missing", "done") for one in missing])
+    assert await answer(old.run, "--check") == (0, "version=17\n", [NOTHING])
 
 
 async def test_indexes_that_the_account_may_not_add_are_printed(ran, receiver, variables) -> None:
@@ -115,12 +116,12 @@ async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: R
             await impatient(old.admin)
         process.send(signal.SIGKILL)
         assert (await process.ended())[0] == -signal.SIGKILL
-    assert await comment(old.admin) == "Result Inbox, version 17"
-    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [18]
     assert await comment(old.admin) == "Result Inbox, version 18"
+    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [19]
+    assert await comment(old.admin) == "Result Inbox, version 19"
     # The deploy script of an older receiver still works, and leaves the newer tables alone.
     assert list(await migrate(old.admin, steps=STEPS)) == []
-    assert await comment(old.admin) == "Result Inbox, version 18"
+    assert await comment(old.admin) == "Result Inbox, version 19"
 
 
 HELD: Final = MigrationStep(
