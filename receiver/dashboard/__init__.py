@@ -10,8 +10,10 @@ stored      reads what the receiver's own tables have about an id or a key
 documents   reads what is only shown on request: a payload, a result, and a handler's exception
 arrivals    pairs the messages of `first_time` with their tasks
 resends     finds the tasks whose message has come again, so that a bulk retry leaves them out
+pruned      finds the results that the handler has probably had, for the same purpose
 arguments   reads a Celery task's whole arguments, unless its sender hides them
 decisions   the views behind the buttons: a confirmation, then the change and its progress
+consent     binds a confirmation to the tasks and the action that it has described
 changes     applies an action to some tasks
 fields      parses a list's filter from a request, and writes it into links
 csrf        tells the dashboard's own forms from those of other sites

@@ -9,7 +9,7 @@ its id alone, so a double click, or two operators at once, only act once.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 MAX_CONCURRENT_CALLS: Final = 4
 """More calls at a time would take the database's connections from the workers."""
 RESOLVED_AS_FAILED: Final = "RESOLVED_AS_FAILED"
+RETRIED_ALREADY: Final = "It has been retried already."
 
 _REVOKE: Final = pyformat_sql(revocations.INSERT)
 _CHANGED_MEANWHILE: Final = frozenset({ErrorCode.STATE_CONFLICT, ErrorCode.NOT_FOUND, ErrorCode.IDEMPOTENCY_CONFLICT})
@@ -52,21 +53,29 @@ class Decision:
     value: str = ""
 
 
-async def apply_decision(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
-    """Change the tasks that still allow the action, and append each to `changed`.
+@dataclass(slots=True)
+class Changes:
+    """The tasks that are known to have changed, and why others were left alone, by their refs."""
 
-    Raises OrbitError and DatabaseError. `changed` then has the tasks that are known to have changed before the error.
+    changed: list[Task] = field(default_factory=list)
+    refusals: dict[str, str] = field(default_factory=dict)
+
+
+async def apply_decision(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changes: Changes) -> None:
+    """Change the tasks that still allow the action, and add each to `changes`.
+
+    Raises OrbitError and DatabaseError. `changes` then has what was done before the error.
     """
     allowed = [task for task in tasks if decision.action in task.status.actions]
     in_orbit = [task for task in allowed if task.status.place is Location.ORBIT]
     with_result = [task for task in allowed if task.status.place is Location.RESULT]
     in_outbox = [task for task in allowed if task.status.place is Location.OUTBOX]
-    await _change_runs(reader, decision, in_orbit, changed)
-    changed += await _change_results(reader, decision.action, with_result)
-    changed += await _change_outbox_rows(reader, decision.action, in_outbox)
+    await _change_runs(reader, decision, in_orbit, changes)
+    changes.changed += await _change_results(reader, decision.action, with_result)
+    changes.changed += await _change_outbox_rows(reader, decision.action, in_outbox)
 
 
-async def _change_runs(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changed: list[Task]) -> None:
+async def _change_runs(reader: TaskReader, decision: Decision, tasks: Sequence[Task], changes: Changes) -> None:
     """Change tasks in Orbit, a few at a time. Skip those whose state has changed meanwhile."""
     remaining = iter(tasks)
 
@@ -74,10 +83,13 @@ async def _change_runs(reader: TaskReader, decision: Decision, tasks: Sequence[T
         for task in remaining:
             try:
                 if await _change_run(reader, decision, task):
-                    changed.append(task)
+                    changes.changed.append(task)
+                else:
+                    changes.refusals[task.ref] = RETRIED_ALREADY
             except HTTPError as error:
                 if error.code not in _CHANGED_MEANWHILE:
                     raise
+                changes.refusals[task.ref] = f"Orbit has refused: {error.message}"
 
     try:
         async with asyncio.TaskGroup() as group:
@@ -113,20 +125,12 @@ def _resolve_request(decision: Decision) -> ResolveTask:
 
 async def _change_results(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:
     """Retry or discard results that could not be stored. Return the tasks that were changed."""
-    by_delivery = {_delivery_id(task): task for task in tasks}
+    by_delivery = {delivery_id: task for task in tasks if (delivery_id := task.facts.delivery_id)}
     if not by_delivery:
         return []
     change = retry_results if action is Action.RETRY else discard_results
     changed = await change(reader.client, reader.settings.subscription_id, reader.quarantine, list(by_delivery))
     return [task for delivery_id, task in by_delivery.items() if delivery_id in changed]
-
-
-def _delivery_id(task: Task) -> str:
-    """Return the id under which Orbit delivers the task's result, from the quarantine or else from Orbit."""
-    if task.facts.refusal is not None:
-        return task.facts.refusal.delivery_id
-    assert task.facts.delivery is not None
-    return task.facts.delivery.delivery_id
 
 
 async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:

@@ -6,11 +6,12 @@ embedded one is called inside this process.
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.pool import LanePool
-from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
+from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError, TransportError
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.records.state import CALL_TIMEOUT_S, read_embedded_queue
 from receiver.core.settings import SETTINGS_ERRORS, URL_VARIABLE, load_consume_settings, load_dsn
@@ -30,20 +31,24 @@ _POOL_NAME: Final = "dashboard"
 
 
 @asynccontextmanager
-async def connect(read_variables: Callable[[], Mapping[str, str]], user: str) -> AsyncIterator[Connections]:
+async def connect(
+    read_variables: Callable[[], Mapping[str, str]], user: str, lookup_s: float | None = None
+) -> AsyncIterator[Connections]:
     """Yield connections that act on behalf of the user, whose name appears in Orbit's audit log.
+
+    If Orbit has not named the subscription within `lookup_s`, they have a `lookup_error`.
 
     Raises Unavailable, OrbitError and DatabaseError. Safe to cancel.
     """
     async with AsyncExitStack() as stack:
         try:
-            connections = await _open(stack, dict(read_variables()), user)
+            connections = await _open(stack, dict(read_variables()), user, lookup_s)
         except SETTINGS_ERRORS as error:
             raise Unavailable(f"Check the settings. {error}") from None
         yield connections
 
 
-async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> Connections:
+async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str, lookup_s: float | None) -> Connections:
     # The dashboard never calls the user's result handler, but loading the settings would import it.
     variables.pop(HANDLER_VARIABLE, None)
     dsn, transport = load_dsn(variables), None
@@ -60,7 +65,11 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
     client = OrbitClient(settings.url, settings.credentials, transport=transport, on_behalf_of=user)
     await stack.enter_async_context(client)
     try:
-        return Connections(await with_subscription(settings, client), client, lanes, instance={})
+        async with asyncio.timeout(lookup_s):
+            return Connections(await with_subscription(settings, client), client, lanes, instance={})
+    except TimeoutError:
+        silence = TransportError("no answer came in time", outcome_unknown=False)
+        return Connections(settings, client, lanes, instance={}, lookup_error=silence)
     except InvalidConfiguration:  # Orbit has answered, and a setting is wrong
         raise
     except OrbitError as error:  # some pages can do with the database

@@ -90,6 +90,14 @@ def parse_cursors(fields: Mapping[str, str]) -> Cursors | None:
         raise InvalidValue("from", "must be the position of an earlier page") from None
 
 
+def parse_reasons(fields: Mapping[str, str]) -> dict[str, str]:
+    """Return why the earlier requests of a bulk change have left tasks alone, by their refs. Raises InvalidValue."""
+    try:
+        return msgspec.json.decode(fields.get("reasons") or "{}", type=dict[str, str])
+    except msgspec.MsgspecError:
+        raise InvalidValue("reasons", "must be those of an earlier request") from None
+
+
 def format_cursors(cursors: Cursors) -> str:
     """Return the value of the field `from` for these cursors."""
     return msgspec.json.encode(cursors).decode()

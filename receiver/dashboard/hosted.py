@@ -42,9 +42,9 @@ def respond(
     """
     try:
         separate_loops()  # under gevent, lets each greenlet run an event loop of its own
-        page = loop.run(
-            site.respond(request, partial(connect, read_variables, request.user), site.REQUEST_TIMEOUT_S - waited_s)
-        )
+        within_s = site.REQUEST_TIMEOUT_S - waited_s
+        connect_as_user = partial(connect, read_variables, request.user, within_s - site.OWN_ROWS_S)
+        page = loop.run(site.respond(request, connect_as_user, within_s))
         return page if isinstance(page, Page) else site.render(page)
     except InvalidConfiguration as error:
         return ServerError(str(error))

@@ -29,6 +29,7 @@ class PageRequest:
     machinery          the titles of the pages that only our own servers have, by their links
     failed_attempts    how often a running receiver could not store an event in the last 15 minutes
     zone               the time zone in which times are shown
+    orbit_deadline     when a view that can do without Orbit stops waiting for it, by the event loop's clock
     change_log         the views append a line for each change, which the server can write to its audit log
     """
 
@@ -42,6 +43,7 @@ class PageRequest:
     machinery: Mapping[str, str] = field(default_factory=dict)
     failed_attempts: int = 0
     zone: tzinfo = UTC
+    orbit_deadline: float | None = None
     change_log: list[str] = field(default_factory=list)
 
     @property

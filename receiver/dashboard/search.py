@@ -22,8 +22,8 @@ from receiver.dashboard.pages import describe_error, open_reader
 from receiver.dashboard.request import Unavailable
 from receiver.dashboard.stored import read_stored
 from receiver.receipts.message_search import parse_lookups
-from receiver.tracking.history import find_earlier_step, find_task, is_ref, read_history
-from receiver.tracking.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, TaskReader
+from receiver.tracking.history import find_earlier_step, find_repaired, find_task, is_ref, read_history
+from receiver.tracking.reader import QUERY_TIMEOUT_S, TaskReader
 
 if TYPE_CHECKING:
     from receiver.dashboard.request import Connections, PageRequest
@@ -37,9 +37,10 @@ async def search(connections: Connections, request: PageRequest) -> Content:
     """Show what the field `id` names. If its task cannot be read, still show what the receiver's tables have."""
     text = request.fields.get("id", "").strip()
     try:
-        async with asyncio.timeout(QUERY_TIMEOUT_S):
-            reader = await open_reader(connections)
-        page = await _find(reader, request, text)
+        async with asyncio.timeout_at(request.orbit_deadline):
+            async with asyncio.timeout(QUERY_TIMEOUT_S):
+                reader = await open_reader(connections)
+            page = await _find(reader, request, text)
         values = {"now": reader.now, "missing_permissions": reader.left_out, **page.values}
     except (Unavailable, OrbitError, DatabaseError, TimeoutError) as error:
         text, _ = parse_search(text)
@@ -47,7 +48,7 @@ async def search(connections: Connections, request: PageRequest) -> Content:
         values = {"unread": "No answer came in time." if isinstance(error, TimeoutError) else describe_error(error)}
     if page.template == "arrivals.html":
         return page._replace(values=values)
-    stored = await read_stored(connections, text, values.get("task"))
+    stored = await read_stored(connections, text, values.get("task"), has_orbit="unread" not in values)
     values |= {"text": text, "stored": stored, "selector": as_orbit_id(text) or option("--key", text)}
     return Content(page.template, values, HTTPStatus.OK if stored else page.status)
 
@@ -59,7 +60,7 @@ async def _find(reader: TaskReader, request: PageRequest, text: str) -> Content:
     `later_step` makes the page say so.
     """
     # A ref, such as "run:<id>", comes from the dashboard's own links. Anything else was typed by an operator.
-    if is_ref(text) and (task := await find_task(reader, text) or await _find_repaired(reader, text)):
+    if is_ref(text) and (task := await find_task(reader, text) or await find_repaired(reader, text)):
         lookups = [lookup for lookup in parse_lookups(task.id) if lookup.source]
         return await _task_page(reader, request, task, await find_arrivals(reader, lookups))
     arrivals = await find_arrivals(reader, parse_lookups(text))
@@ -79,14 +80,6 @@ async def _find(reader: TaskReader, request: PageRequest, text: str) -> Content:
         return Content("unknown.html", {"arrivals": arrivals}, HTTPStatus.NOT_FOUND)
     later_step = "" if exact_match or task.id in spellings_of(text) else text
     return await _task_page(reader, request, task, arrivals, later_step)
-
-
-async def _find_repaired(reader: TaskReader, ref: str) -> Task | None:
-    """Follow the ref of a failed result that is stored by now, as on the way back from its Retry button."""
-    if not ref.startswith(DELIVERY_PREFIX):
-        return None
-    entry, _ = await reader.quarantine.read(ref.removeprefix(DELIVERY_PREFIX)) or (None, "")
-    return await find_task(reader, entry.task_id) if entry and entry.task_id else None
 
 
 async def _message_detail(reader: TaskReader, request: PageRequest, text: str, arrivals: Arrivals) -> Content:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from datetime import UTC, datetime, tzinfo
 from functools import cache
 from html import unescape
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
 
 REQUEST_TIMEOUT_S: Final = 20.0
 """Less than the 30 s after which gunicorn kills its worker."""
+OWN_ROWS_S: Final = 1.5
+"""Orbit cannot use up this part of a request's time, so that a page still has our own rows while Orbit hangs."""
 
 Connect: TypeAlias = Callable[[], AbstractAsyncContextManager[Connections]]
 """Opens the connections for one request. It can raise Unavailable, OrbitError and DatabaseError."""
@@ -75,6 +78,7 @@ async def respond(request: PageRequest, connect: Connect, within_s: float = REQU
     if request.path in _CHANGING_VIEWS and not request.may_change:
         refusal = _message_page("You may not change tasks", request.read_only_reason, HTTPStatus.FORBIDDEN)
         return _with_common_values(request, refusal)
+    request = replace(request, orbit_deadline=asyncio.get_running_loop().time() + within_s - OWN_ROWS_S)
     return await respond_connected(request, connect, _run_view, within_s)
 
 

@@ -39,13 +39,13 @@ async def serve_pages(access: Access, variables: Mapping[str, str]) -> AsyncIter
     semaphore = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
     @asynccontextmanager
-    async def connect_in_turn(user: str) -> AsyncIterator[Connections]:
-        async with semaphore, connect(lambda: variables, user) as connections:
+    async def connect_in_turn(user: str, lookup_s: float) -> AsyncIterator[Connections]:
+        async with semaphore, connect(lambda: variables, user, lookup_s) as connections:
             yield connections
 
     async def send_page(page_request: PageRequest) -> Page:
-        connect_as_user = partial(connect_in_turn, page_request.user)
         within_s = view_timeout_s(page_request)
+        connect_as_user = partial(connect_in_turn, page_request.user, within_s - site.OWN_ROWS_S)
         if page_request.path in results.VIEWS:
             page = await site.respond_connected(page_request, connect_as_user, _show_results, within_s)
         else:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.sdk.task_ids import as_orbit_id
-from receiver.core.observe.find import EventSummary, find_events_by_key, summarize_event
+from receiver.core.observe.find import EventSummary, NoKeyIndex, find_events_by_key, summarize_event
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.body import classify_body
 from receiver.core.records.outbox.rows import Outbox
@@ -58,8 +58,11 @@ class StoredRows:
         return any((self.view, self.event, self.with_key, self.refused, self.outbox, self.flow))
 
 
-async def read_stored(connections: Connections, text: str, task: Task | None) -> StoredRows:
-    """Read the rows for a search text, and for the task that it has found. Raises NotCommitted. Safe to cancel."""
+async def read_stored(connections: Connections, text: str, task: Task | None, *, has_orbit: bool) -> StoredRows:
+    """Read the rows for a search text, and for the task that it has found. Raises NotCommitted. Safe to cancel.
+
+    With `has_orbit`, Orbit helps to search an inbox that is too large to search by key.
+    """
     settings, lanes = connections.settings, connections.lanes
     inbox = Queries(lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
     flows = FlowReader(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
@@ -74,10 +77,12 @@ async def read_stored(connections: Connections, text: str, task: Task | None) ->
         outbox = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
         rows.outbox = await add_flow_progress(flows, await outbox.find_by_keys(text), members=True)
         try:
-            events = await find_events_by_key(inbox, connections.client, text)
-            rows.with_key = [EventRow.of(event) for event in reversed(events)]
+            events = await (
+                find_events_by_key(inbox, connections.client, text) if has_orbit else inbox.events_with_key(text)
+            )
+            rows.with_key = [row for row in map(EventRow.of, reversed(events)) if row.summary.key == text]
         except TooLarge as error:
-            rows.gap = str(error)
+            rows.gap = str(error if has_orbit else NoKeyIndex("it gave no answer"))
     if rows.view is None and task is not None and (task_id := task.facts.task_id):
         rows.task_id, rows.view = task_id, await inbox.view(task_id)
     if rows.view is not None and (last_event := await inbox.event(rows.view.last_event_id)):

@@ -30,6 +30,8 @@ async def read_tabs(connections: Connections) -> set[str]:
                 tabs.add("Flows")
             if await BeatStore(lanes, settings.scope, budget_s=QUERY_TIMEOUT_S).lease():
                 tabs.add("Schedules")
+            if connections.lookup_error is not None:
+                return tabs
             permissions = (await client.get_permissions()).permissions
             if Permission.TASKS_READ in permissions:
                 tabs.add("Workers")

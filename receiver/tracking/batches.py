@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit.protocol.errors import InvalidValue
@@ -38,10 +38,9 @@ async def read_orbit(
 ) -> Batch:
     """Search Orbit. With a `home`, only return the tasks that have it as their `_home_source`."""
     page = await reader.search(**conditions, **({"after": cursor} if cursor else {}), limit=batch_size)
+    tasks = [task.itself if home == "orbit" else task for task in await reader.tasks_from_runs(page.tasks)]
     entries = [
-        Entry(run.position, task)
-        for run, task in zip(page.tasks, await reader.tasks_from_runs(page.tasks), strict=True)
-        if _is_listed(run, task, home)
+        Entry(run.position, task) for run, task in zip(page.tasks, tasks, strict=True) if _is_listed(run, task, home)
     ]
     return Batch(entries, page.next or None)
 
@@ -49,8 +48,10 @@ async def read_orbit(
 def _home_source(task: Task) -> str:
     """Return which kind of source lists a task that several can find: "orbit", "results" or "quarantine".
 
-    For example, all three find a task that has failed in Orbit, and whose result is in the quarantine. Its place is
+    For example, all three find a task that has succeeded in Orbit, and whose result is in the quarantine. Its place is
     RESULT, so "orbit" leaves it out. It has a current refusal, so "results" leaves it out too.
+
+    Each part of a task has its own home. So a list of failed tasks has the same tasks as Orbit's count of them.
     """
     if task.status.place is not Location.RESULT:
         return "orbit"
@@ -164,9 +165,12 @@ async def read_quarantined(reader: TaskReader, cursor: str, batch_size: int, *, 
     )
 
 
-async def read_discarded(reader: TaskReader, cursor: str, batch_size: int, *, only_requested: bool) -> Batch:
-    """Read the discarded entries of the quarantine. With `only_requested`, only those with a requested retry."""
-    rows = await reader.quarantine.list_discarded(_parse_cursor(cursor), batch_size, only_requested=only_requested)
+async def read_discarded(
+    reader: TaskReader, cursor: str, batch_size: int, *, only_requested: bool, until: datetime | None = None
+) -> Batch:
+    """Read the entries that were discarded before `until`. With `only_requested`, only those with a requested retry."""
+    start = _parse_cursor(cursor) or (None if until is None else (until.astimezone(UTC).replace(tzinfo=None), ""))
+    rows = await reader.quarantine.list_discarded(start, batch_size, only_requested=only_requested)
     cursors = [_format_cursor(discarded_at, entry.delivery_id) for discarded_at, entry in rows]
     return _quarantine_batch(
         cursors, await reader.tasks_from_quarantine([entry for _, entry in rows]), has_more=len(rows) == batch_size

@@ -88,10 +88,20 @@ async def find_task(reader: TaskReader, text: str) -> Task | None:
         return task
     if task.status.place is not Location.ORBIT or run.task.state not in OVER or is_replaced(run):
         return task
+    if task.has_parts or task.facts.is_missed:  # its detail says so already
+        return task
     # Lists trust an acknowledgement. But after a restore, only the row shows whether the result is stored.
     versions = await reader.read_stored_versions([run.task.task_id])
     facts = replace(task.facts, is_stored=versions.get(run.task.task_id, 0) >= int(run.task.version))
     return replace(task, status=task.status.with_sentence(describe_result(facts)))
+
+
+async def find_repaired(reader: TaskReader, ref: str) -> Task | None:
+    """Follow the ref of a failed result that is stored by now. Raises what `TaskReader` raises."""
+    if not ref.startswith(DELIVERY_PREFIX):
+        return None
+    entry, _ = await reader.quarantine.read(ref.removeprefix(DELIVERY_PREFIX)) or (None, "")
+    return await find_task(reader, entry.task_id) if entry and entry.task_id else None
 
 
 def _without_id_prefix(text: str) -> str:

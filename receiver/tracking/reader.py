@@ -34,7 +34,7 @@ from receiver.outbox.records.unsent import UnsentTasks
 from receiver.tracking.deliveries import read_deliveries, read_summaries
 from receiver.tracking.permissions import describe_left_out
 from receiver.tracking.queues import QueueDirectory, TaskKind
-from receiver.tracking.state import TaskFacts, TaskStatus, decide_status
+from receiver.tracking.state import Location, TaskFacts, TaskStatus, decide_parts, decide_status
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping, Sequence
@@ -88,6 +88,28 @@ class Task:
         """Whether this run is an announcement that has not failed."""
         run = self.facts.run
         return run is not None and run.task.handler in ANNOUNCEMENTS and not self.status.cause
+
+    @property
+    def is_only_result(self) -> bool:
+        """Whether an action concerns its result alone, and runs none of the task's code."""
+        return self.status.place is Location.RESULT and not self.facts.is_body
+
+    @property
+    def has_parts(self) -> bool:
+        """Whether `itself` and `result` are two rows; see `decide_parts`. Otherwise, both are this row."""
+        return decide_parts(self.facts) is not None
+
+    @property
+    def itself(self) -> Task:
+        if (parts := decide_parts(self.facts)) is None:
+            return self
+        return replace(self, ref=f"{RUN_PREFIX}{self.facts.task_id}", status=parts.itself)
+
+    @property
+    def result(self) -> Task:
+        if (parts := decide_parts(self.facts)) is None:
+            return self
+        return replace(self, ref=f"{DELIVERY_PREFIX}{self.facts.delivery_id}", status=parts.result)
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +197,10 @@ class TaskReader:
         return await read_deliveries(self.client, self.settings.subscription_id, delivery_ids)
 
     async def tasks_by_refs(self, refs: Sequence[str]) -> list[Task]:
-        """Return the tasks with these refs that still exist. An outbox row can have become a run in Orbit meanwhile."""
+        """Return the tasks with these refs that still exist. An outbox row can have become a run in Orbit meanwhile.
+
+        Of a task with two parts, a delivery's ref names the result, and any other the task itself.
+        """
 
         def with_prefix(prefix: str) -> list[str]:
             return [ref.removeprefix(prefix) for ref in refs if ref.startswith(prefix)]
@@ -187,8 +212,9 @@ class TaskReader:
         ]
         refused = await self.quarantine.find_unstored(delivery_ids)
         others = await self._read_deliveries(sorted(set(delivery_ids) - {entry.delivery_id for entry in refused}))
+        runs = await self.read_runs(list(dict.fromkeys([*run_ids, *submitted_ids])))
         return [
-            *await self.tasks_from_runs(await self.read_runs(list(dict.fromkeys([*run_ids, *submitted_ids])))),
+            *(task.itself for task in await self.tasks_from_runs(runs)),
             *await self.tasks_from_outbox([row for row in rows if row.entry.state != RowState.SUBMITTED]),
             *await self.tasks_from_quarantine(refused),
             *await self.tasks_from_deliveries([other for other in others if other.state is not DeliveryState.ACKED]),
@@ -223,7 +249,8 @@ class TaskReader:
                 is_revoked=run.task.state not in OVER and _is_revoked(submission, created_at, revocations),
                 now=self.now,
             )
-            tasks.append(self._build_task(submission, facts))
+            task = self._build_task(submission, facts)
+            tasks.append(task.result if task.status.place is Location.RESULT else task)
         return tasks
 
     async def tasks_from_outbox(self, rows: Sequence[UnsentTask]) -> list[Task]:
@@ -260,7 +287,7 @@ class TaskReader:
                 _submission_from_run(run) if run else _submission_from_event(ref, events.get(entry.delivery_id, ""))
             )
             facts = TaskFacts(run=run, refusal=entry, record=records.get(entry.delivery_id), now=self.now)
-            tasks.append(self._build_task(replace(submission, ref=ref), facts))
+            tasks.append(self._build_task(replace(submission, ref=ref), facts).result)
         return tasks
 
     async def tasks_from_deliveries(self, records: Sequence[DeliveryRecord]) -> list[Task]:
@@ -285,7 +312,7 @@ class TaskReader:
             run, ref = runs.get(record.delivery_id), f"{DELIVERY_PREFIX}{record.delivery_id}"
             submission = replace(_submission_from_run(run), ref=ref) if run else _submission_from_summary(ref, event)
             facts = TaskFacts(run=run, unstored=event, record=record, refusal=refusal, now=self.now)
-            tasks.append(self._build_task(submission, facts))
+            tasks.append(self._build_task(submission, facts).result)
         return tasks
 
     def task_from_inbox(self, event: EventSummary) -> Task:

@@ -171,7 +171,9 @@ def _quarantine_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str
     if state is DisplayState.FAILED and task_filter.is_urgent is not False:
         sources["quarantined"] = partial(read_quarantined, reader, cause=task_filter.cause)
     if state in {DisplayState.FAILED, DisplayState.CANCELLED, DisplayState.WAITING} and not task_filter.is_urgent:
-        sources["given-up"] = partial(read_discarded, reader, only_requested=state is DisplayState.WAITING)
+        sources["given-up"] = partial(
+            read_discarded, reader, only_requested=state is DisplayState.WAITING, until=task_filter.until
+        )
     return sources
 
 

@@ -16,7 +16,11 @@ once. The first row that applies decides:
 
 A delivery is PENDING until a receiver takes it, LEASED while one has it or while it waits after a failure, and ACKED
 once the result is stored. It is EXPIRED when its attempts are used up, and DISCARDED when it was *given up*: by an
-operator, or by a body that has failed for the last time. Its `cause` says why it failed.
+operator, or by a body that has failed for the last time. Its `cause` says why it failed. One that is DISCARDED because
+its subscription was closed is *missed*, and nobody has decided about it.
+
+If a task has not succeeded, and its result has failed or was given up, there are two things to repair. Each *part* then
+has its own status and actions, so that Retry on the result never comes to mean that the task runs again.
 """
 
 from __future__ import annotations
@@ -24,11 +28,12 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS, is_continued, status_of
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
+from orbit.runtime.advice import as_typed
 from receiver.core.inbox.attempts import RETRYING
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.causes import explain_cause
@@ -93,8 +98,14 @@ NOT_SENT: Final = "not sent"
 
 NOT_STORED: Final = "not stored"
 BEING_RETRIED: Final = "being retried"
+MISSED: Final = "missed"
 
 _STORED: Final = "Its result is stored."
+_GIVEN_UP: Final = "Its result was given up."
+_MISSED_ADVICE: Final = (
+    "Its result was missed, because the subscription was closed. If it still is, first run `receiver init --subscribe`."
+    " Unless other code has done the handler's work, fetch the result with:"
+)
 _RETRY_FAILED: Final = "The retry that a person asked for has failed."
 _FINAL_CANCELLATIONS: Final = {
     "REVOKED": "It was revoked.",
@@ -137,6 +148,24 @@ class TaskFacts:
         return (self.run.delivery or None) if self.run else self.record
 
     @property
+    def delivery_id(self) -> str | None:
+        """The id under which Orbit delivers its result, from the quarantine or else from Orbit."""
+        source = self.refusal or self.delivery
+        return None if source is None else source.delivery_id
+
+    @property
+    def is_missed(self) -> bool:
+        """Whether its result was waiting when the subscription was closed, and has not arrived since."""
+        return self.delivery is not None and bool(self.delivery.missed) and self.refusal is None and not self.is_stored
+
+    @property
+    def is_given_up(self) -> bool:
+        """Whether its result was discarded, in the quarantine or in Orbit."""
+        if self.refusal is not None and self.refusal.state is QuarantineState.DISCARDED:
+            return True
+        return self.delivery is not None and self.delivery.state is DeliveryState.DISCARDED and not self.delivery.missed
+
+    @property
     def is_body(self) -> bool:
         """Whether the task is known to be `exactly_once`, so that it only runs as its result is stored."""
         return self.run is not None and bool(self.run.task.uncommitted)
@@ -172,12 +201,36 @@ class TaskStatus:
         return replace(self, detail=f"{self.detail} {sentence}".strip())
 
 
+class Parts(NamedTuple):
+    """The statuses of a task that has not succeeded, and of its result that is not stored."""
+
+    itself: TaskStatus
+    result: TaskStatus
+
+
+def decide_parts(facts: TaskFacts) -> Parts | None:
+    """Return None unless the task and its result must each be repaired."""
+    run = facts.run
+    if run is None or run.task.state is TaskState.SUCCEEDED or (result := _unstored_result_status(facts)) is None:
+        return None
+    if not facts.is_given_up:
+        sentence = "Its result is not stored yet, so your handler can get it after that of a retry."
+    elif result.label == BEING_RETRIED:
+        sentence = "Its result was taken back, and waits for a receiver."
+    else:
+        sentence = _GIVEN_UP
+    return Parts(_orbit_status(run, facts).with_sentence(sentence), result)
+
+
 def decide_status(facts: TaskFacts) -> TaskStatus:
-    """Decide the state of a task."""
+    """Decide the state of a task. Of two parts, the result comes first until it is given up."""
+    if (parts := decide_parts(facts)) is not None:
+        return parts.itself if facts.is_given_up else parts.result
     if (status := _unstored_result_status(facts)) is not None:
         return status
     if facts.run is not None:
-        return _orbit_status(facts.run, facts)
+        status = _orbit_status(facts.run, facts)
+        return status.with_sentence(describe_result(facts)) if facts.is_missed else status
     if facts.unsent is not None:
         return _outbox_status(facts.unsent, facts)
     if facts.unstored is not None:
@@ -194,15 +247,17 @@ def describe_result(facts: TaskFacts) -> str:
         return "This receiver's subscription has no result of it."
     if delivery.state is DeliveryState.ACKED:
         return "Its result was acknowledged, but is no longer in the database: it was pruned, or lost in a restore."
+    if facts.is_missed:
+        return as_typed(f"{_MISSED_ADVICE} receiver replay --task {facts.task_id}")
     if delivery.state is DeliveryState.DISCARDED or facts.refusal is not None:
-        return "Its result was given up."
-    if (
-        delivery.state is DeliveryState.LEASED
-        and delivery.lease_until
-        and _parse_time(delivery.lease_until) > facts.now
-    ):
-        return "A receiver has taken its result, and has not stored it yet."
-    return "Its result waits for a receiver."
+        return _GIVEN_UP
+    lease_until = delivery.state is DeliveryState.LEASED and delivery.lease_until
+    is_taken = lease_until and _parse_time(lease_until) > facts.now
+    return (
+        "A receiver has taken its result, and has not stored it yet."
+        if is_taken
+        else "Its result waits for a receiver."
+    )
 
 
 def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
@@ -216,11 +271,11 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
         at = _parse_time(run.task.updated_at)
     elif facts.unstored is not None:
         at = _parse_time(facts.unstored.occurred_at)
+    if facts.is_missed:  # only an `exactly_once` task has not ended then
+        missed = TaskStatus(DisplayState.WAITING, Location.RESULT, at, describe_result(facts), label=MISSED)
+        return missed if facts.is_body else None
     cause = shown_cause(refusal.cause if refusal else (delivery and delivery.cause) or None)
-    is_given_up = (refusal is not None and refusal.state is QuarantineState.DISCARDED) or (
-        delivery is not None and delivery.state is DeliveryState.DISCARDED and not (refusal and delivery.missed)
-    )
-    if is_given_up:
+    if facts.is_given_up:
         return _discarded_result_status(facts, at, cause)
     # The body has asked for a retry, which is no failure. The delivery stays leased until that retry is due.
     if delivery is not None and has_asked_for_retry(delivery):
@@ -266,24 +321,18 @@ def _uncommitted_body_status(delivery: ResultDelivery | DeliveryRecord, at: date
     return TaskStatus(DisplayState.WAITING, Location.RESULT, at, "It waits for a worker's transaction.")
 
 
-def _discarded_result_status(facts: TaskFacts, at: datetime, cause: str) -> TaskStatus | None:
-    """Return the status of a task whose result was discarded.
-
-    Return None if the task had not succeeded anyway. Its own state then says more, and a review must still be decided.
-    """
-    run, refusal = facts.run, facts.refusal
-    if run is not None and run.task.state is not TaskState.SUCCEEDED:
-        return None
+def _discarded_result_status(facts: TaskFacts, at: datetime, cause: str) -> TaskStatus:
+    refusal = facts.refusal
     if refusal is not None and refusal.is_retry_requested:
         detail = "A person has asked for a retry, which waits for a worker or a receiver."
         return TaskStatus(DisplayState.WAITING, Location.RESULT, at, detail, label=BEING_RETRIED)
     if refusal is None:
-        return TaskStatus(DisplayState.FAILED, Location.RESULT, at, "Its result was given up.", cause)
+        return TaskStatus(DisplayState.FAILED, Location.RESULT, at, _GIVEN_UP, cause)
     if refusal.has_given_up:  # the body has given up by itself; otherwise, an operator has discarded the result
         status = TaskStatus(DisplayState.FAILED, Location.RESULT, at, "It was rolled back.", cause, (Action.RETRY,))
     else:
-        detail = f"A person has given it up, after {cause}."
-        status = TaskStatus(DisplayState.CANCELLED, Location.RESULT, at, detail, "", (Action.RETRY,))
+        detail = "A person has given it up." if facts.is_body else "A person has given up its result."
+        status = TaskStatus(DisplayState.CANCELLED, Location.RESULT, at, detail, cause, (Action.RETRY,))
     return status.with_sentence(_RETRY_FAILED) if refusal.has_retry_failed else status
 
 

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from receiver.core.observe.backlog import Backlog
     from receiver.tracking.lists import TaskPage
     from receiver.tracking.queues import QueueDirectory
-    from receiver.tracking.reader import TaskReader
+    from receiver.tracking.reader import Task, TaskReader
 
 MAX_UNFINISHED_READ: Final = 200
 """Tasks that Orbit cannot count are read one by one. This is the limit for each source of unfinished tasks."""
@@ -151,9 +151,13 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
     groups.sort(key=_most_urgent_first)
     queues = count_by_queue(reader.queues, figures, unfinished) if has_counts else []
     is_all_paused = reader.queues.is_all_paused
+    # A result that was taken back needs a receiver, and no worker of its task's queue.
+    for_workers = [
+        page._replace(tasks=[task for task in page.tasks if not _is_taken_back(task)]) for page in unfinished
+    ]
     unserved = [
         queue.name
-        for queue in queues
+        for queue in count_by_queue(reader.queues, figures, for_workers)
         if queue.waiting
         and reader.queues.is_unserved(queue.name)
         and not (is_all_paused or queue.name in reader.queues.paused)
@@ -173,6 +177,10 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
         has_counts=has_counts,
         cause_details=await read_cause_details(reader),
     )
+
+
+def _is_taken_back(task: Task) -> bool:
+    return task.is_only_result and task.facts.is_given_up
 
 
 def _most_urgent_first(group: CauseGroup) -> tuple[bool, bool, int, str, str]:

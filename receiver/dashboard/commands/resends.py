@@ -34,7 +34,7 @@ async def find_resent(client: OrbitClient, task_ids: Sequence[str]) -> tuple[set
             resends = ResendCheck(reader, Action.RETRY)
             for start in range(0, len(task_ids), FOUND_MAX):
                 runs = await reader.read_runs(task_ids[start : start + FOUND_MAX])
-                await resends.check(await reader.tasks_from_runs(runs))
+                await resends.check([task.itself for task in await reader.tasks_from_runs(runs)])
     except (OrbitError, DatabaseError, *SETTINGS_ERRORS) as error:
         return set(), {f"the messages could not be searched: {explain_error(error)}"}
     return {ref.removeprefix(RUN_PREFIX) for ref in resends.refs}, resends.gaps

@@ -1,6 +1,7 @@
 """`receiver dashboard` while results fail, and while the receiver, the database or Orbit is down."""
 # ruff: noqa: F811 - the fixtures are imported
 
+import asyncio
 import re
 import signal
 from contextlib import asynccontextmanager
@@ -207,6 +208,52 @@ async def test_it_shows_what_the_database_has_while_orbit_is_down(shop):
             page = await visitor.open(href)
             assert (page.status, words in page.text) == (200, True), page
         assert (await visitor.open("list")).status == 503
+
+
+@asynccontextmanager
+async def hanging_orbit(url, answers):
+    """Yield the URL of a proxy that passes on so many requests, and those that it has then kept without an answer."""
+    passed, kept, writers = [], [], []
+
+    async def serve(reader, writer):
+        from_orbit, to_orbit = await asyncio.open_connection(urlsplit(url).hostname, urlsplit(url).port)
+        writers.extend((writer, to_orbit))
+
+        async def answer():
+            while data := await from_orbit.read(65536):
+                writer.write(data)
+
+        answering = asyncio.create_task(answer())
+        while data := await reader.read(65536):
+            if data.startswith((b"GET ", b"POST ")):
+                (passed if len(passed) < answers else kept).append(data)
+            if not kept:
+                to_orbit.write(data)
+        answering.cancel()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        try:
+            yield f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", kept
+        finally:
+            for writer in writers:
+                writer.close()
+
+
+@pytest.mark.parametrize(
+    ("is_named", "answers"),
+    [
+        (False, 0),
+        *(pytest.param(*case, marks=pytest.mark.long) for case in ((True, 0), (True, 3), (True, 6), (False, 7))),
+    ],
+)
+async def test_a_search_shows_our_own_rows_while_orbit_hangs(shop, is_named, answers):
+    await shop.fail("order-1")
+    async with hanging_orbit(shop.variables["ORBIT_URL"], answers) as (url, kept):
+        variables = shop.variables | {"ORBIT_URL": url} | ({} if is_named else {"ORBIT_SUBSCRIPTION_ID": ""})
+        async with dashboard(variables) as visitor:
+            page = await visitor.open("task?id=order-1")
+    assert kept
+    assert (page.status, "KeyError" in page.text, "state is not known" in page.text) == (200, True, True), page
 
 
 async def test_it_consumes_nothing_and_needs_its_password(shop):

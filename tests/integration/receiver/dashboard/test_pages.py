@@ -205,6 +205,18 @@ async def test_a_question_about_a_waiting_task_does_not_interrupt_it_once_it_run
         )
 
 
+@pytest.mark.long
+async def test_a_queue_or_a_schedule_that_has_changed_since_the_question_is_left_alone(desk):
+    async with desk.working(), desk.connect() as (settings, client, *_):
+        await client.schedule("nightly", "shop.tidy", None, cron="0 3 1 1 *")
+        questions = [await desk.open(href) for href in ("queue?name=mail&do=pause", "run?name=nightly")]
+        await client.pause_queue(settings.credentials.queue_id, queue_name="mail")
+        await client.schedule("nightly", "shop.purge", None, cron="0 3 1 1 *")
+    for question in questions:
+        assert (await desk.open(question.action, question.form)).title == "Nothing was changed"
+    assert await desk.listed(name="shop.purge") == []
+
+
 async def test_a_schedule_that_fails_is_in_the_verdict(desk, platform_dsn):
     async with desk.reading() as reader:
         await reader.client.schedule("nightly", "shop.tidy", None, cron="0 3 1 1 *")
@@ -242,7 +254,8 @@ async def test_wrong_input_gets_a_page(desk):
         "list?name=%F0%9F%92%A5&queue=%27&cause=%25&since=9999-12-31T23:59:59Z": 200,
         "change?do=retry": 400,
         "change?do=burn&all=on": 400,
-        "change?do=retry&all=on": 200,
+        "change?do=retry&all=on": 400,
+        "change?do=retry&all=on&state=failed": 200,
         "queue?name=none&do=pause": 400,
         "run?name=none": 404,
         "schedules": 200,

@@ -73,6 +73,8 @@ CASES = {
         "needs_review!",
         "retry resolve",
     ),
+    "missed": ({"run": run("SUCCEEDED", {"state": "DISCARDED", "missed": True})}, "succeeded", ""),
+    "a body that was missed": ({"run": body("DISCARDED", missed=True)}, "waiting", ""),
     "only in the inbox": ({"stored": EventSummary(state="FAILED", occurred_at=EARLIER)}, "failed", ""),
 }
 
