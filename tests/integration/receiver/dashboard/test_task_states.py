@@ -150,11 +150,14 @@ async def test_a_cancelled_result_is_listed_by_its_cause_and_can_be_taken_back(o
     assert "Retry 1 result?" in (await office.ask(unwanted, "Retry")).text
 
     await office.press(with_cause.link("Retry all"))
-    overview = await office.open("./")
+    overview, status = await office.open("./"), await office.shop.status()
+    assert [problem for problem in status["problems"] if "waits for a receiver" in problem]
+    assert "waits for a receiver" in overview.text
     assert "no worker" not in overview.title.lower()
 
     await office.store(wanted)
     assert (await office.runs(), await office.shop.orders()) == ({wanted, unwanted}, {wanted: 1})
+    assert "waits for a receiver" not in (await office.open("./")).text
 
 
 @states(in_ci="failed", without=["succeeded"])
