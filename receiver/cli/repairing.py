@@ -95,7 +95,8 @@ def prune() -> None:
     with the newest result of each task. Receivers can keep running. It is safe to interrupt and to repeat.
 
     It first asks Orbit, and keeps every event that can still be delivered or retried. With --tasks, it only removes
-    tasks that Orbit has removed too (see orbit-admin queue retention).
+    tasks that Orbit has removed too (see orbit-admin queue retention). It refuses if a replay of missed results or an
+    unfinished rebuild needs what it would remove.
 
     It also deletes old rows of the outbox that are discarded or have a result, which needs the privilege DELETE.
 

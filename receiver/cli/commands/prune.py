@@ -42,6 +42,7 @@ from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.restore.fence import Fence
+from receiver.core.restore.gap import MissedKind, read_reports
 from receiver.core.restore.lost_tasks import CannotReadTasks
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.retention.cleaner import load_cleaners
@@ -49,6 +50,7 @@ from receiver.core.retention.common import split_outbox_entries
 from receiver.core.retention.dependencies import Dependencies
 from receiver.core.retention.discards import find_unanswered
 from receiver.core.retention.horizon import find_in_orbit, read_horizon
+from receiver.core.retention.owed import before_failing_results, refuse_during_rebuild, refuse_while_missed
 from receiver.core.retention.prune import PruneCounts, Pruner
 from receiver.core.settings import (
     DSN_VARIABLE,
@@ -119,7 +121,7 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
-    run_or_exit(_check_start(settings, dry_run=dry_run))
+    run_or_exit(_check_start(settings, dry_run=dry_run, whole_tasks=whole_tasks))
     run, cleaners = PruneRun(dsn, settings, older_than), [] if dry_run else load_cleaners()
     for cleaner in cleaners:
         run_or_exit(cleaner.before_prune(run), variable)
@@ -141,13 +143,23 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         write_lines(f"{prefix}_results={pruned.events} saved_bytes={pruned.saved_bytes}{outbox_field}")
 
 
-async def _check_start(settings: Settings, *, dry_run: bool) -> None:
+async def _check_start(settings: Settings, *, dry_run: bool, whole_tasks: bool) -> None:
     """Only the usual account is checked, because the one that deletes may be limited to some of the tables."""
     async with connect_orbit_and_database(settings, "receiver-prune-check") as (client, lane):
         await check_tables(lane)
         if not dry_run:
             await Fence.joined(lane, settings.scope)
         await check_node(client)
+        for subscription in await _list_own_subscriptions(client, settings):
+            if not subscription.closed:
+                reports = await read_reports(
+                    client, lane, settings.scope, subscription.subscription_id, has_handler=False
+                )
+                # Only the results that were stored without a handler are fetched from the inbox itself.
+                refuse_while_missed(report for report in reports if whole_tasks or report.kind is MissedKind.UNHANDLED)
+        names = (settings.consumer_name, *await _read_earlier_names(client, settings))
+        check_rebuild = partial(refuse_during_rebuild, queue_id=settings.credentials.queue_id, names=names)
+        await lane.read(check_rebuild, budget_s=CALL_TIMEOUT_S)
 
 
 async def _prune_inbox(
@@ -156,6 +168,8 @@ async def _prune_inbox(
     settings, dsn, older_than = run.settings, run.dsn, run.older_than
     async with OrbitClient(settings.url, settings.credentials) as client:
         horizon = await read_horizon(client)
+        if whole_tasks:
+            horizon = horizon._replace(oldest=await _before_failing_results(settings, horizon.oldest))
         if whole_tasks and not dry_run:
             await _record_losses(client, settings)
         earlier_names = await _read_earlier_names(client, settings) if whole_tasks else ()
@@ -174,7 +188,8 @@ async def _prune_inbox(
             is_limited_by_orbit = orbit_limit is not None and cutoff == orbit_limit.replace(tzinfo=None)
             if is_limited_by_orbit:
                 print_stderr(
-                    f"only events from before {format_time(cutoff)} are removed, because Orbit still has later ones"
+                    f"only events from before {format_time(cutoff)} are removed, because Orbit still has later ones,"
+                    " or one of those still fails"
                 )
                 wanted_cutoff = await pruner.cutoff(older_than, None)
                 for subscription_id, since in horizon.paused:
@@ -193,6 +208,11 @@ async def _prune_inbox(
                 return discarded.plus(await pruner.prune_tasks(cutoff, dry_run=dry_run))
             # Events that a receiver is processing now, or that an operator can have sent again, keep their results.
             return await pruner.prune_results(cutoff, without=horizon.leased_or_expired, dry_run=dry_run)
+
+
+async def _before_failing_results(settings: Settings, limit: datetime | None) -> datetime | None:
+    async with Lane(settings.dsn, name="receiver-prune-check") as lane:
+        return await before_failing_results(RowReader(lane, settings.scope, CALL_TIMEOUT_S), limit)
 
 
 async def _prune_discarded(

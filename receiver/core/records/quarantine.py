@@ -161,6 +161,11 @@ OPEN_IDS: Final = sql(
     f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_FROM_OPEN} ORDER BY delivery_id"
 )
 """There are about `MAX_EVENTS` open rows at most."""
+FAILING_OCCURRED_AT: Final = sql(
+    "SELECT JSON_UNQUOTE(JSON_EXTRACT(IF(JSON_VALID(event), event, '{}'), '$.occurred_at'))"
+    f" {_FROM_OPEN} AND reason IN ('handler_failed', 'unavailable')"
+)
+"""The times of the valid events that a fix can still store."""
 DISCARDED: Final = sql(f"SELECT event_id {_FROM_SCOPE} AND discarded_at IS NOT NULL")
 MAX_DISCARDED_COUNTED: Final = 2 * MAX_EVENTS
 COUNT_DISCARDED: Final = sql(

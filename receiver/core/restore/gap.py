@@ -214,14 +214,6 @@ async def end_empty(client: OrbitClient, subscription_id: str, reports: Iterable
     return to_decide
 
 
-async def read_gap(
-    client: OrbitClient, lanes: Lane | LanePool, scope: Mapping[str, str], subscription_id: str
-) -> GapReport | None:
-    """Return the first report about which an operator must decide."""
-    reports = await read_reports(client, lanes, scope, subscription_id, has_handler=False)
-    return next((report for report in reports if not report.is_empty), None)
-
-
 async def end_gap_if_empty(
     client: OrbitClient, lanes: Lane | LanePool, scope: Mapping[str, str], subscription_id: str
 ) -> GapReport | None:

@@ -13,6 +13,7 @@ The command and the worker share the other modules:
 tasks           locks and deletes the events and views of old tasks
 removal         decides which of these rows can be deleted together (no I/O)
 dependencies    finds the rows that must stay, because waiting tasks or receipts need them
+owed            finds the results that the handler has yet to get, which hold both back
 discards        deletes the discarded events, and the outbox rows of results that were never stored
 failures        deletes the exceptions of events that have left the quarantine
 families        deletes the rows that have ordered the results of a task and its retries

@@ -33,6 +33,7 @@ from receiver.core.retention.dependencies import Dependencies
 from receiver.core.retention.discards import remove_discarded, split_removable_discards
 from receiver.core.retention.failures import remove_orphaned_failures
 from receiver.core.retention.families import remove_orphaned_families
+from receiver.core.retention.owed import refuse_during_rebuild
 from receiver.core.retention.removal import BATCH_SIZE, split_into_batches
 from receiver.core.retention.tasks import delete_rows, describe_events, lock_removable
 
@@ -97,6 +98,7 @@ class Pruner:
             RowReader(self._lane, {**self._scope, "consumer_name": name}, _TIMES.statement_s, _TRIES)
             for name in (consumer_name, *earlier_names)
         ]
+        self._check_rebuild = partial(refuse_during_rebuild, queue_id=queue_id, names=(consumer_name, *earlier_names))
         self._dependencies = Dependencies(self._state_lane, queue_id)
         self._progress = progress
 
@@ -255,7 +257,9 @@ class Pruner:
         async def locked(tx: Transaction) -> PruneCounts:
             if await tx.fetch(_LOCK) != [(1,)]:
                 raise RepairRefused("another `receiver prune` of this database is running; wait until it has ended")
-            return await work(tx)
+            counts = await work(tx)
+            await self._state_lane.read(self._check_rebuild, budget_s=_TIMES.statement_s)
+            return counts
 
         started_at = time.monotonic()
         transact = self._lane.read if dry_run else self._lane.run

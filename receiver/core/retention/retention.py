@@ -11,6 +11,7 @@ import asyncio
 import random
 import time
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec import UNSET
@@ -27,11 +28,12 @@ from receiver.core.records import state
 from receiver.core.records.access import RowReader
 from receiver.core.records.outbox import pruning as outbox
 from receiver.core.repair import RepairRefused
-from receiver.core.restore.gap import read_gap
+from receiver.core.restore.gap import find_missed
 from receiver.core.restore.loss import LossCheck
 from receiver.core.retention.cleaner import load_cleaners
 from receiver.core.retention.common import run_paced
 from receiver.core.retention.dependencies import Dependencies
+from receiver.core.retention.owed import before_failing_results, refuse_during_rebuild, refuse_while_missed
 from receiver.core.retention.removal import Cutoffs
 from receiver.core.retention.sweep import Sweep
 
@@ -77,6 +79,7 @@ class RetentionJob:
         self._check_fence = check_fence
         self._names = (settings.consumer_name, *earlier_names)
         self._queue_id = settings.credentials.queue_id
+        self._check_rebuild = partial(refuse_during_rebuild, queue_id=self._queue_id, names=self._names)
         self._rows = RowReader(lanes, settings.scope, state.CALL_TIMEOUT_S)
         self._loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         self._next_thorough_pass_at = 0.0
@@ -122,11 +125,8 @@ class RetentionJob:
         orbit_now = parse_time((await self.client.get_removal(self._queue_id)).now, "now")
         if await self._loss_check.find_missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
-        gap = await read_gap(self.client, self.lanes, self.settings.scope, self.settings.subscription_id)
-        if gap is not None and gap.can_be_fetched:
-            raise RepairRefused(
-                "a closed subscription has missed results, and a replay needs them; run: receiver status"
-            )
+        refuse_while_missed(await find_missed(self.client, self.lanes, self.settings))
+        await self.lanes.read(self._check_rebuild, budget_s=state.CALL_TIMEOUT_S)
         # Each side measures the periods by its own clock, so `cutoffs` is for the receiver's tables, and `request` for
         # Orbit.
         now = await self._rows.now()
@@ -139,7 +139,8 @@ class RetentionJob:
         in_orbit = await self._remove_in_orbit(request)
         for cleaner in self._cleaners:
             await cleaner.before_sweep(self, cutoffs)
-        sweep = Sweep(self.client, self.lanes, self.commit, self.settings, cutoffs)
+        owed_since = await before_failing_results(self._rows, orbit_now) or orbit_now
+        sweep = Sweep(self.client, self.lanes, self._commit_sweep, self.settings, cutoffs, owed_since=owed_since)
         thorough = time.monotonic() >= self._next_thorough_pass_at
         for name in self._names:
             await sweep.remove_from_inbox(name, thorough=thorough)
@@ -200,6 +201,14 @@ class RetentionJob:
             if subscription_id not in self._held_by:
                 _log.warning("old tasks held back", reason=describe_holder(subscription_id))
         self._held_by = held_by
+
+    async def _commit_sweep(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        async def unless_rebuilding(tx: Transaction) -> T:
+            result = await work(tx)
+            await self._check_rebuild(tx)
+            return result
+
+        return await self.commit(unless_rebuilding)
 
     async def commit(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run a transaction that fails while a backup is being loaded."""

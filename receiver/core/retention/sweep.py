@@ -70,16 +70,27 @@ async def _event_ids_of_task(rows: RowReader, task_id: str) -> list[str]:
 
 
 class Sweep(Cleanup):
-    """One pass. `removed_views` counts the deleted views, of which each task has one."""
+    """One pass. `removed_views` counts the deleted views, of which each task has one.
+
+    Results from `owed_since` on may still have to be stored, so the receiver must not begin to refuse them.
+    """
 
     def __init__(
-        self, client: OrbitClient, lanes: LanePool, commit: Commit, settings: ConsumeSettings, cutoffs: Cutoffs
+        self,
+        client: OrbitClient,
+        lanes: LanePool,
+        commit: Commit,
+        settings: ConsumeSettings,
+        cutoffs: Cutoffs,
+        *,
+        owed_since: datetime,
     ) -> None:
         super().__init__(client, lanes, commit)
         self._lanes = lanes
         self._scope = settings.scope
         self._events_in_orbit = partial(events_in_orbit, client, settings.subscription_id)
         self._cutoffs = cutoffs
+        self._owed_since = owed_since
         self._dependencies = Dependencies(lanes, self._queue_id)
         self._permanent_losses = PermanentLosses(client, lanes, settings.scope, settings.subscription_id)
         self._losses_recorded = False
@@ -292,7 +303,7 @@ class Sweep(Cleanup):
             result = await remove(tx)
             if status.removed_until is not UNSET:
                 await state.advance_removed_until(tx, self._scope, parse_time(status.removed_until, "removed_until"))
-                await state.advance_pruned_until(tx, self._scope, settled_until(status))
+                await state.advance_pruned_until(tx, self._scope, min(settled_until(status), self._owed_since))
             return result
 
         return await self._commit(work)

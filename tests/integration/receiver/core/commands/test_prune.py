@@ -93,7 +93,7 @@ async def test_what_orbit_can_still_deliver_stays_and_what_it_delivers_all_the_s
     variables["ORBIT_RECEIVER_PRUNE_DSN"] = receiver.dsns.admin.render()
     (removed,) = await ran(f"{prune} --tasks", variables=variables)
     assert (removed.code, removed.out) == (0, "removed_events=0 removed_views=0\n")
-    assert removed.said[-1].endswith("because Orbit still has later ones")
+    assert "because Orbit still has later ones" in removed.said[-1]
     await named_rows(platform_dsn, "DELETE FROM deliveries WHERE subscription_id = %s", subscription_id)
     (removed,) = await ran(f"{prune} --tasks", variables=variables)
     assert (removed.code, removed.out) == (0, "removed_events=3 removed_views=3\n")
