@@ -163,7 +163,9 @@ class Pruner:
             if not dry_run:
                 commit = partial(self._lane.run, budget_s=_TIMES.statement_s)
                 await remove_orphaned_failures(rows, commit)
-                await remove_orphaned_families(rows, commit, find_in_orbit=None)
+                # The account that deletes need not be able to read `receiver_state`.
+                usual_rows = RowReader(self._state_lane, rows.scope, _TIMES.statement_s, _TRIES)
+                await remove_orphaned_families(usual_rows, commit, find_in_orbit=None)
         return pruned
 
     async def prune_discarded(
