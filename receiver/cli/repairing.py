@@ -39,6 +39,7 @@ def bind() -> None:
     work="receiver.cli.commands.dismiss:dismiss",
     epilog=examples("receiver dismiss", "receiver dismiss --gap"),
 )
+@click.option("--missing", is_flag=True, help="Give up the results that were acknowledged and are not stored.")
 @click.option("--gap", is_flag=True, help="Give up the results that were missed while the subscription was closed.")
 @click.option("--earlier", is_flag=True, help="Give up the results from before the subscription.")
 @click.option("--unhandled", is_flag=True, help="Give up the results that were stored while no handler was set.")

@@ -20,6 +20,7 @@ from receiver.core.records.unhandled import give_up
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.fence import Fence
 from receiver.core.restore.gap import MissedKind, end_empty, find_missed, read_reports
+from receiver.core.restore.loss import LossCheck
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.binding import find_mismatch, read_database_identity
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
 
 @with_settings(load_consume_settings)
-async def dismiss(settings: ConsumeSettings, *, gap: bool, earlier: bool, unhandled: bool) -> None:
+async def dismiss(settings: ConsumeSettings, *, missing: bool, gap: bool, earlier: bool, unhandled: bool) -> None:
     configure_logging("WARNING")
     options = {MissedKind.GAP: gap, MissedKind.EARLIER: earlier, MissedKind.UNHANDLED: unhandled}
     kinds = [kind for kind, is_given in options.items() if is_given]
@@ -46,10 +47,13 @@ async def dismiss(settings: ConsumeSettings, *, gap: bool, earlier: bool, unhand
         if refused := find_mismatch(subscription.binding or None, database, name=settings.consumer_name, handler=True):
             raise refused
         await Fence.joined(lane, settings.scope)  # half-restored tables do not show what is lost
-        if kinds:
+        if kinds or missing:
             await _require_manage(client)
             earlier_names = (await read_names(lane, settings.scope, subscription)).others
             reports = await _give_up(client, lane, settings, earlier_names, kinds)
+            loss_check = LossCheck(client, lane, settings.scope, settings.subscription_id)
+            if missing and (count := await loss_check.give_up_missing()):
+                reports.append(f"{count:,} missing results")
         else:
             reports = await _clear_reports(client, lane, settings)
         kept = await find_missed(client, lane, settings)

@@ -169,3 +169,17 @@ async def test_after_reprocessing_a_replay_needs_consent(shop):
     answer = await shop.run("replay --unhandled")
 
     assert (answer.code, "--yes" in str(answer.said), await shop.orders()) == (1, True, {task_id: 1})
+
+
+async def test_lost_results_are_only_given_up_by_name(shop):
+    await succeeds(shop, "bind")
+    await shop.results("fine-1")
+    await shop.change("state = 'ACKED'")
+    await succeeds(shop, "dismiss")
+    (problem,) = (await shop.status())["problems"]
+    assert "receiver dismiss --missing" in problem
+
+    for command in ("dismiss --missing", "replay --missing"):
+        await succeeds(shop, command)
+
+    assert (await shop.orders(), (await shop.status())["problems"]) == ({}, [])
