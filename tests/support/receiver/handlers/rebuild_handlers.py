@@ -43,3 +43,9 @@ def reads_first(transaction, event):
         transaction.execute("UPDATE totals SET total = total + 1")
     else:
         transaction.execute("INSERT INTO totals VALUES ('all', 1)")
+
+
+async def notes(transaction, event):
+    if event.key == os.environ.get("FAIL_AT", ""):
+        raise KeyError
+    await transaction.execute("INSERT INTO notes (task_key, said) VALUES (:key, 'rebuilt')", {"key": event.key})
