@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from orbit.mysql.checks.tables import judge_shape
 from orbit.mysql.lane import Lane
+from receiver.core.records import fence
 from receiver.core.records.catalog import find_missing_indexes, read_account, read_visible_tables
 from receiver.core.records.migrate import STEPS
 from receiver.core.records.schema import SHAPES, metadata
@@ -47,8 +48,8 @@ S = TypeVar("S", bound="Settings")
 async def check_tables(lane: Lane | LanePool, *, writes: Collection[Table] = (), inbox_suffices: bool = False) -> bool:
     """Refuse unless the account can read all tables, and write those in `writes`. Return whether it is `inbox_only`.
 
-    That mode is only accepted with `inbox_suffices`. Raises StartRefused, DatabaseRefused if not even the inbox is
-    there, and NotCommitted. Safe to cancel.
+    That mode is only accepted with `inbox_suffices`. With `writes`, a half-loaded dump is refused too. Raises
+    StartRefused, DatabaseRefused if not even the inbox is there, and NotCommitted. Safe to cancel.
     """
     visible = await lane.read(read_visible_tables, budget_s=CALL_TIMEOUT_S)
     if absent := {name: shape for name, shape in SHAPES.items() if name not in visible}:
@@ -58,6 +59,8 @@ async def check_tables(lane: Lane | LanePool, *, writes: Collection[Table] = (),
     account = await lane.read(read_account, budget_s=CALL_TIMEOUT_S)
     if refusal := find_refusal(visible, {table.name for table in writes}, account):
         raise StartRefused(refusal)
+    if writes and await fence.TABLES.is_half_loaded(lane):
+        raise StartRefused(fence.TABLES.loading_reason)
     return False
 
 

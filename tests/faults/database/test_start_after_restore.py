@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from contextlib import ExitStack
 
 import pytest
 
@@ -10,8 +11,9 @@ from tests.support.database import admin
 from tests.support.database.dump import client
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.commands import ran
-from tests.support.receiver.fixtures.process import cancelled_task, deliveries, message
+from tests.support.receiver.fixtures.process import cancelled_task, deliveries, message, subscribe
 from tests.support.receiver.fixtures.restores import probing_consumer, problems
+from tests.support.repairs.scene import PLATFORM, Database
 
 CONSUMING, WAITING, HOLDING = map(message, ("consuming", "waiting for a restore", "waiting for a replay"))
 OPTIONS = ("--single-transaction", "--no-tablespaces", "--compact", "--add-drop-table", "--skip-add-locks")
@@ -80,7 +82,7 @@ async def test_a_start_waits_for_the_load_and_repairs_refuse(parcel, held_before
     await parcel.load(begin)
     async with probing_consumer(parcel.variables | {"RECEIVER_AUTO_REPLAY": "1"}) as process:
         await process.logged(WAITING)
-        for command in ("replay --missing", "dismiss", "status"):
+        for command in ("replay --missing", "bind", "dismiss", "status"):
             assert (await parcel.run(command)).code == 1, command
         assert not any(map(CONSUMING, process.log))
         await parcel.load(rest)
@@ -145,3 +147,37 @@ async def test_a_loss_that_nothing_can_replay_is_dismissed(parcel, history, api)
         assert await parcel.steps() == []
         await parcel.follow(advice, "dismiss")
         assert await eventually(parcel.steps) == [newer]
+
+
+@pytest.fixture
+def databases(parcel, platform_dsn):
+    with ExitStack() as stack:
+        yield Database(parcel.dsn.with_database(platform_dsn.database), stack, PLATFORM), Database(parcel.dsn, stack)
+
+
+async def test_earlier_results_are_reported_after_a_restore_of_orbit_and_then_of_the_inbox(parcel, api, databases):
+    tasks = [await cancelled_task(api) for _ in range(2)]
+    parcel.variables["ORBIT_SUBSCRIPTION_ID"] = await subscribe(api)
+    assert (await parcel.run("bind")).code == 0
+    backups = [(database, await asyncio.to_thread(database.dump)) for database in databases]
+    assert (await parcel.run("replay --earlier")).code == 0
+    assert (await parcel.steps(), await problems(parcel.variables)) == (tasks, "")
+    for database, rows in backups:
+        await asyncio.to_thread(database.restore, rows)
+        async with probing_consumer(parcel.variables) as process:
+            await process.logged(CONSUMING)
+        assert (await problems(parcel.variables)).endswith("receiver replay --earlier")
+    assert await parcel.steps() == []
+    assert (await parcel.run("replay --earlier")).code == 0
+    assert (await parcel.steps(), await problems(parcel.variables)) == (tasks, "")
+
+
+@pytest.mark.long
+async def test_a_loss_is_given_up_by_the_advice(parcel, history, api):
+    await history.result()
+    newer = await cancelled_task(api)
+    async with probing_consumer(parcel.variables) as process:
+        await parcel.follow((await process.logged(HOLDING))[0]["reason"], "dismiss --missing")
+        await eventually(parcel.steps)
+        assert (await parcel.run("replay --missing")).code == 0
+    assert (await parcel.steps(), await problems(parcel.variables)) == ([newer], "")
