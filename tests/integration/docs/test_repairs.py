@@ -76,6 +76,7 @@ async def test_a_table_is_rebuilt_after_reopening(embedded, tmp_path):  # noqa: 
 
     await run(pinned + "".join(PAGE.blocks("Reopen a closed subscription")) + "receiver status", embedded, tmp_path)
     await embedded.sql("DELETE FROM notes")
-    await run(*PAGE.blocks("Rebuild a table"), embedded, tmp_path)
+    (rebuild,) = PAGE.blocks("Rebuild a table")
+    await run(rebuild.replace("--rebuild totals", "--rebuild notes"), embedded, tmp_path)
 
     assert await embedded.notes() == [("done", "rebuilt")]
