@@ -305,3 +305,19 @@ async def test_all_tasks_that_have_not_ended_are_cancelled(orbit, floor):
     rest = await orbit("task", "cancel", "--all")
     assert rest.out == "cancelled=1 asked_to_stop=1 needs_review=1 changed_meanwhile=0 skipped=0\n"
     assert await floor.audit(review) == []
+
+
+async def test_a_second_retry_is_refused_and_names_the_first(node, api, floor, tmp_path, credentials):
+    shell = Shell(tmp_path, node.base_url, credentials)
+    (task_id,) = await failed(floor, KEY_ERROR)
+    (first,) = (await shell("task", "retry", task_id, "--json")).objects()
+
+    second, resolved, foreseen = await asyncio.gather(
+        shell("task", "retry", task_id),
+        shell("task", "resolve", task_id, "--outcome", "succeeded", "--evidence", "ticket 1"),
+        shell("task", "retry", task_id, "--dry-run"),
+    )
+
+    assert (second.code, resolved.code, "would_retry=0" in foreseen.out) == (1, 1, True)
+    assert all(first["task_id"] in done.err for done in (second, resolved, foreseen))
+    assert await retries(node, api) == {task_id: 1}
