@@ -15,7 +15,7 @@ from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures import restores
 from tests.support.receiver.fixtures.commands import ran
-from tests.support.receiver.fixtures.process import ReceiverProcess, cancelled_task, deliveries, message
+from tests.support.receiver.fixtures.process import ReceiverProcess, cancelled_task, message
 from tests.support.receiver.fixtures.restores import (
     BACK,
     HANDLER,
@@ -179,7 +179,7 @@ RARER = ("no tables, and a newest dump", "no database", "no account", "only the 
 @pytest.mark.long
 @pytest.mark.parametrize("found", ["no tables", *RARER])
 async def test_a_server_that_comes_back_empty_pauses_until_a_replay(
-    variables, results, own_mysql, accounts, api, platform_dsn, found
+    variables, results, own_mysql, accounts, api, found
 ):
     """`found` is what the receivers find after the restart. The dump then stalls before the rows of its last table."""
     dsn, user, database = accounts.admin, accounts.run.user, accounts.admin.database
@@ -227,17 +227,14 @@ async def test_a_server_that_comes_back_empty_pauses_until_a_replay(
         if found == "no account":
             await admin.sql(own_mysql.admin, f"ALTER USER '{user}' IDENTIFIED BY %s", accounts.run.password)
         if found == "a second restart":
-            await eventually(lambda: problems(variables), lambda said: "receiver has paused" in said)
+            await until_probed(first, second)
             async with unseen(own_mysql, accounts):
                 await restart(own_mysql)
                 await load(f"DROP TABLE {FENCE};".encode() + fence)  # the dump is repeated, and the mark is gone
 
-        async def paused_or_stored():
-            rows = await deliveries(platform_dsn, variables["ORBIT_SUBSCRIPTION_ID"])
-            return all(row["state"] == "ACKED" for row in rows) or "receiver has paused" in await problems(variables)
-
-        await eventually(paused_or_stored)
+        await until_probed(first, second)
         await load(rows)
+        await eventually(lambda: admin.sql(dsn, f"SELECT 1 FROM {FENCE} WHERE paused"))
         status, replayed = await ran("status", "replay --missing", variables=variables)
         await results(0)
         assert await admin.sql(dsn, "SELECT credits FROM wallets") == [(30,)]

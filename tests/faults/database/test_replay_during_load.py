@@ -7,10 +7,11 @@ from itertools import count
 import pytest
 
 from receiver import Receiver
+from receiver.core.records.fence import TABLES
 from receiver.core.records.state import advance_pruned_until
 from receiver.core.restore import fence, watch
 from receiver.core.restore.recovery import Recovery
-from tests.faults.database.test_fence import FENCE
+from tests.faults.database.test_fence import FENCE, LAST
 from tests.support.database import admin
 from tests.support.database.dump import client
 from tests.support.processes.waiting import eventually
@@ -77,8 +78,7 @@ async def load_under_receiver(receiver, variables, results, monkeypatch):
             tasks.extend(await results(2))
             if fence_is == "raised":
                 await rounds.run_one()
-            before_wallets = len(statements) - 3
-            assert b"DROP TABLE IF EXISTS `wallets`" in statements[before_wallets]
+            before_wallets = next(place for place, statement in enumerate(statements) if b"`wallets`" in statement)
 
             loaded = 0
             for look in (first_look or before_wallets, max(first_look, before_wallets), len(statements)):
@@ -88,6 +88,9 @@ async def load_under_receiver(receiver, variables, results, monkeypatch):
             assert len(await receiver.inbox()) == len(tasks) - 2, f"replayed, with a first look after {first_look}"
             await eventually(lambda: problems(variables), lambda said: "receiver has paused" in said)
 
+        if await TABLES.is_half_loaded(receiver.lane()):  # the receiver has raised the marks during the load
+            assert fence_is == "as in the dump"
+            await load(statements)
         async with Receiver(credit_wallet, variables=variables):  # a start says that the load is over
             await rounds.run_one()
         assert await admin.sql(dsn, "SELECT credits FROM wallets") == [(len(tasks),)]
@@ -97,7 +100,7 @@ async def load_under_receiver(receiver, variables, results, monkeypatch):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("left_out", [[], [FENCE]], ids=["whole dump", "fence not dumped"])
+@pytest.mark.parametrize("left_out", [[], [FENCE, LAST]], ids=["whole dump", "fence not dumped"])
 async def test_it_pauses_although_the_fence_was_not_raised_since_the_dump(load_under_receiver, left_out):
     await load_under_receiver(0, "as in the dump", left_out=left_out)
 
@@ -107,7 +110,7 @@ async def test_it_pauses_although_the_fence_was_not_raised_since_the_dump(load_u
 @pytest.mark.parametrize("fence_is", ["as in the dump", "raised"])
 async def test_it_pauses_after_whichever_statement_it_first_looks(receiver, load_under_receiver, fence_is):
     tables = {name for (name,) in await admin.sql(receiver.dsns.admin, "SHOW TABLES")}
-    unread = tables - {FENCE, *READ_BY_RECEIVER, "wallets"}
+    unread = tables - {FENCE, LAST, *READ_BY_RECEIVER, "wallets"}
     for first_look in count(1):
         if await load_under_receiver(first_look, fence_is, left_out=unread) == first_look:
             break
