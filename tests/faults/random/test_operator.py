@@ -11,7 +11,7 @@ RETRIED_DISCARD = "fail; discard 0; fix; retry 0 --include-discarded"
 SCRIPTS = {
     "a retried discard survives a restore": (f"backup; {RETRIED_DISCARD}; restore", [1]),
     "verify accepts a retried discard": (RETRIED_DISCARD, [1]),
-    "what a replay has refused is owed after a restore": ("backup; close; fail; subscribe; replay --all; restore", [1]),
+    "what a replay has refused is owed after a restore": ("backup; close; fail; subscribe; replay --gap; restore", [1]),
     "a deploy does not hide what was missed": ("arrive; close; arrive; arrive; subscribe; arrive", [1, 1, 1, 1]),
     "the advice fetches no earlier result": ("earlier; arrive; close; arrive", [0, 1, 1]),
     "the advice fetches results of other applications": ("close; arrive other", [1]),
@@ -36,6 +36,22 @@ SCRIPTS = {
     ),
 }
 """Each has its history, and the number of rows for each result."""
+SLIPS = [
+    pytest.param("arrive; reprocess; twice rerun 0; twin; stray copy", [1, 1, 1], marks=pytest.mark.medium),
+    pytest.param("close; arrive; subscribe; dismiss; elsewhere staging dismiss --gap", [1], marks=pytest.mark.medium),
+    *(
+        pytest.param(history, rows, marks=pytest.mark.long)
+        for history, rows in (
+            ("earlier; replay --all", [0]),
+            ("earlier; interrupted 1 replay --earlier", [1]),
+            ("backup; arrive; restore 0 restarting", [1, 1]),
+            ("backup; arrive; restore 0 hasty; arrive", [1, 1]),
+            ("arrive; retention worker; arrive; reprocess --rebuild", [1, 1]),
+            ("scale 2; arrive; arrive; abandoned 2 reprocess --rebuild", [1, 1, 1]),
+            ("arrive; arrive; interrupted 2 reprocess --idempotent; twice reprocess --rebuild", [1, 1]),
+        )
+    ),
+]
 
 
 @pytest.fixture(scope="module")
@@ -57,6 +73,15 @@ def test_a_scripted_history_leaves_each_result_once(installation, history, rows)
     outcome = play(installation, parse(history))
 
     assert not outcome.failures, outcome.transcript
+    assert outcome.rows == rows, outcome.transcript
+
+
+@pytest.mark.parametrize(("history", "rows"), SLIPS)
+def test_a_slip_neither_doubles_nor_loses_a_row(installation, history, rows):
+    outcome = play(installation, parse(history))
+
+    assert not outcome.failures, outcome.transcript
+    assert not outcome.excused, outcome.transcript
     assert outcome.rows == rows, outcome.transcript
 
 
@@ -88,7 +113,7 @@ def test_an_excused_outcome_is_counted(installation, history, excuse):
         ("backup; fail; pause; restore; restart; redeliver; resume; advice", "advised redeliveries"),
         ("fail; fail; worsen 0; retry 0; replay --all; expire; advice", "advised redeliveries"),
         ("fail; backup_orbit; discard 0; stop; restore_orbit; advice", "advised discards"),
-        ("close; fail; subscribe; replay --all; advice", "exact counts"),
+        ("close; fail; subscribe; replay --gap; advice", "exact counts"),
     ],
 )
 def test_status_counts_failed_results_exactly_and_its_advice_works(installation, history, advice):

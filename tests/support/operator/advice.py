@@ -11,9 +11,9 @@ from tests.support.operator.output import commands_in, json_lines
 _MOST_ROUNDS = 8
 
 
-def _command_for(problem):
+def _command_for(problem, *, wants_earlier):
     # Older code has dealt with the earlier results, which is the case that the advice names this command for.
-    if giving_up := re.search(r"`(receiver dismiss --earlier)`", problem):
+    if not wants_earlier and (giving_up := re.search(r"`(receiver dismiss --earlier)`", problem)):
         return giving_up[1]
     # Only the list says what such a cause is. A failing handler has other advice, and is fixed before the end.
     if unknown_cause := re.search(r"`(receiver quarantine list)` has the details\. If they advise", problem):
@@ -35,7 +35,8 @@ class Adviser:
             return []
         lines = status.output.splitlines()
         problems = [line for line in lines if line.startswith(("problem: ", "error: "))] or lines
-        if advised := {command: problem for problem in problems if (command := _command_for(problem))}:
+        command_for = partial(_command_for, wants_earlier=self._ledger.awaits_request)
+        if advised := {command: problem for problem in problems if (command := command_for(problem))}:
             # The first problem comes first, but one whose advice has not helped gives way.
             command = min(advised, key=self._followed.__getitem__)
             self._auditor.follow(advised[command], command, partial(self._follow, command))
@@ -66,6 +67,9 @@ class Adviser:
         self._ledger.observe(self._site)
         if command.startswith("receiver dismiss") and process.code == 0 and not self._site.slip.is_elsewhere:
             self._ledger.note_dismissal(process.output, gives_up_gap=gives_up_gap)
+            self._ledger.has_given_up_earlier |= "--earlier" in command
+        if command == "receiver replay --earlier":
+            self._ledger.note_request(self._ledger.results)
         return process
 
     def _let_time_pass(self):

@@ -1,6 +1,7 @@
 """Make the history of a seed. Each step is more likely when the earlier ones have given it something to work on."""
 
 import random
+import re
 
 
 def generate(seed, length, *, is_mixed=False):
@@ -13,15 +14,22 @@ def generate(seed, length, *, is_mixed=False):
     while len(steps) < length:
         weights = {name: weight for name, weight in _weights(steps, is_mixed=is_mixed).items() if name not in left_out}
         (name,) = chance.choices(list(weights), list(weights.values()))
-        steps.append(_with_arguments(name, chance))
+        steps.append(_with_slip(_with_arguments(name, chance), chance))
     return steps[:length]
 
 
 _LEFT_OUT = {"backup_orbit": 0.75, "close": 0.35, "retention": 0.5, "rename": 0.5, "pause": 0.5, "crash": 0.5}
+_LEFT_OUT |= {"scale": 0.7, "twin": 0.7, "stray": 0.6, "rerun": 0.5, "reprocess": 0.3}
+_SLIP = re.compile(r"^(crash|twice|(interrupted|abandoned|elsewhere) \w+) ")
+_SLIP_SHARE = 0.3
+_RECEIVERS_COMMANDS = ("discard", "retry", "redeliver", "subscribe", "replay", "dismiss", "prune", "reprocess")
+_COMMANDS = (*_RECEIVERS_COMMANDS, "rerun", "advice", "rename", "pause", "resume", "close", "restore", "retention")
+_CAN_BE_ABANDONED = ("retry", "redeliver", "prune", "rerun", "reprocess --rebuild", "replay --missing", "replay --gap")
+"""After any other command that has died, nobody knows what the operator has decided."""
 
 
 def _weights(steps, *, is_mixed):
-    names = [step.removeprefix("crash ").split()[0] for step in steps]
+    names = [_SLIP.sub("", step).split()[0] for step in steps]
 
     def has(name, *, since=()):
         """Whether there is such a step, and none of `since` after it."""
@@ -59,7 +67,12 @@ def _weights(steps, *, is_mixed):
         "restore_orbit": 3 * has("backup_orbit"),
         "replay": 6 if is_broken else 4,
         "advice": 4 if is_closed or is_broken else 1.5,
-        "dismiss": 0.7,
+        "dismiss": 3 if has("close") or has("earlier") else 0.7,
+        "reprocess": 4,
+        "rerun": 2.5,
+        "scale": 1.5,
+        "twin": 1,
+        "stray": 1,
         "prune": 6 if has("retention", since=["prune"]) else 1,
         "retention": 4,
         "migrate": 3 * has("release", since=["migrate"]),
@@ -67,6 +80,18 @@ def _weights(steps, *, is_mixed):
         "receiver": 3 * is_mixed,
         "commands": 3 * is_mixed,
     }
+
+
+def _with_slip(step, chance):
+    if not step.startswith(_COMMANDS) or chance.random() >= _SLIP_SHARE:
+        return step
+    actions = chance.choice([1, 1, 2, 2, 3, 4, 5, 7])
+    slips = ["twice", f"interrupted {actions}"]
+    if step.startswith(_CAN_BE_ABANDONED):
+        slips += [f"abandoned {actions}"] * 2
+    if step.startswith(_RECEIVERS_COMMANDS):
+        slips += ["elsewhere staging", "elsewhere copy"]
+    return f"{chance.choice(slips)} {step}"
 
 
 def _with_arguments(name, chance):
@@ -81,8 +106,14 @@ def _with_arguments(name, chance):
         "discard": [f"{position}", f"{position}", f"{position} page", f"{position} orbit"],
         "retry": [*retries, *retries, f"{position}", "--all"],
         "crash": ["arrive", "redeliver", "replay --all", "advice", *(f"retry {retry}" for retry in retries)],
-        "restore": [f"{position}"] * 3 + [f"{position} running", f"{position} meddling"],
-        "replay": ["--missing", "--all", "--all", f"--since {anywhere}", f"--task {anywhere}"],
+        "restore": [f"{position}"] * 3
+        + [f"{position} {way}" for way in ("running", "meddling", "restarting", "hasty")],
+        "replay": ["--missing", "--all", "--all", "--gap", "--earlier", f"--since {anywhere}", f"--task {anywhere}"],
+        "dismiss": ["", "", "--gap", "--earlier"],
+        "reprocess": ["", "--idempotent", "--rebuild", "--rebuild"],
+        "rerun": [f"{position}"],
+        "scale": ["2", "2", "1"],
+        "stray": ["staging", "copy"],
         "prune": ["", "--tasks", "--tasks"],
         "retention": ["queue", "worker"],
         "node": ["old", "new"],

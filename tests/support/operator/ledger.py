@@ -58,6 +58,8 @@ class Ledger:
     def __init__(self):
         self.results = []
         self.excused = Counter()
+        self.has_given_up_earlier = False
+        """Whether Orbit knows that the earlier results are not wanted. Only naming a task then fetches one."""
 
     def observe(self, site):
         """Note what both databases have now."""
@@ -99,8 +101,9 @@ class Ledger:
             if result.rows and result.is_in_orbit and result.why_untold is not Excuse.REPLAY_FORGOTTEN_BY_ORBIT:
                 result.why_untold = None
 
-    def note_orbit_restored(self, known):
+    def note_orbit_restored(self, known, had_given_up_earlier):
         """Orbit's backup has only the first `known` results."""
+        self.has_given_up_earlier = had_given_up_earlier
         for result in self.results:
             result.is_forgotten |= result.number >= known
             if result.was_requested:
@@ -110,12 +113,19 @@ class Ledger:
 
     def note_dismissal(self, output, *, gives_up_gap):
         """The product says "at least", so one report covers all of its kind at this moment."""
+        dismissed = "\n".join(line for line in output.splitlines() if "not dismissed" not in line)
         for result in self.results:
-            is_in_gap = result.was_missed and "closed" in output
-            if not result.rows and not result.is_in_orbit and (is_in_gap or "lost results" in output):
+            is_in_gap = result.was_missed and "closed" in dismissed
+            if not result.rows and not result.is_in_orbit and (is_in_gap or "lost results" in dismissed):
                 result.excuses.add(Excuse.REPORTED_LOST)
-            elif not result.rows and is_in_gap and gives_up_gap and "not dismissed" not in output:
+            elif not result.rows and is_in_gap and gives_up_gap:
                 result.excuses.add(Excuse.DISMISSED_GAP)
+
+    @property
+    def awaits_request(self):
+        """Whether an earlier result that the operator has asked for still has no row."""
+        waiting = [result for result in self.results if result.was_requested and not result.rows]
+        return any(not result.excuses and not self.is_superseded(result) for result in waiting)
 
     def note_request(self, results):
         """An operator has replayed these results."""
@@ -129,6 +139,13 @@ class Ledger:
         for result in results:
             if result.was_requested and not result.rows:
                 result.excuses.add(Excuse.SKIPPED_AS_PRUNED)
+
+    def retries_of(self, first):
+        return [result for result in self.results if result.retry_of == first.number]
+
+    def is_superseded(self, result):
+        """Whether a retry's success has its row. The handler must not get the cancellation after that."""
+        return any(retry.rows for retry in self.retries_of(result))
 
     def find_surplus(self):
         """Return the rows that are wrong at any moment."""
@@ -145,7 +162,7 @@ class Ledger:
     def find_missing(self):
         """Return the rows that are missing in the end, and count the excused ones."""
         for result in self.results:
-            if result.is_wanted and not result.rows:
+            if result.is_wanted and not result.rows and not self.is_superseded(result):
                 forgotten = Excuse.FORGOTTEN_BY_ORBIT if result.is_forgotten else None
                 if excuses := {*result.excuses, result.why_untold, forgotten} - {None}:
                     self.excused[min(excuses, key=list(Excuse).index)] += 1

@@ -35,6 +35,7 @@ class Site:
         self.instances = 1
         """How many processes the next start of the receiver has."""
         self.foreign_subscriptions = set()
+        self.ever_broken = set()
         self.task_ids = {}
         """By the number of the result."""
         self._installation = installation
@@ -68,6 +69,7 @@ class Site:
         return self.database.column("SELECT result FROM bookings")
 
     def break_handler(self, number, error="KeyError"):
+        self.ever_broken.add(number)
         self.switch(f"broken-{number}").write_text(error)
 
     def fix_handler(self):

@@ -58,7 +58,7 @@ class Operator:
 
     def spoil(self, position):
         """The handler begins to fail for an existing result, which a replay may then meet."""
-        if result := _choose(self.ledger.results, position):
+        if (result := _choose(self.ledger.results, position)) and not self.ledger.retries_of(result):
             self.site.break_handler(result.number)
 
     def worsen(self, position):
@@ -89,11 +89,14 @@ class Operator:
             self.counts.note_time_to_report()
 
     def rerun(self, position):
-        """Somebody retries a cancelled task by hand, and a worker lets each task that this makes succeed."""
-        first = _choose([result for result in self.ledger.results if result.retry_of is None], position)
-        retries = [result for result in self.ledger.results if first and result.retry_of == first.number]
+        """Somebody retries a cancelled task by hand, and a worker lets each task that this makes succeed.
+
+        The handler never fails for that task's result, which could then end without a call, unseen by `counts`.
+        """
+        cancelled = [result for result in self.ledger.results if result.retry_of is None]
+        first = _choose([result for result in cancelled if result.number not in self.site.ever_broken], position)
         # A restored Orbit cannot know that the work is done.
-        if first is None or any(retry.is_forgotten for retry in retries) or self._has_old("node"):
+        if first is None or any(retry.is_forgotten for retry in self.ledger.retries_of(first)) or self._has_old("node"):
             return
         self.site.run(f"orbit task retry {first.task_id}")
         before = datetime.now(UTC)
@@ -309,7 +312,8 @@ class Operator:
 
     def backup_orbit(self):
         backup, version = self.site.orbit_database.back_up(), self.site.code["tables"]
-        self._orbit_backup = (backup, version, self.site.name, len(self.ledger.results), self.counts.snapshot())
+        known = (len(self.ledger.results), self.ledger.has_given_up_earlier)
+        self._orbit_backup = (backup, version, self.site.name, known, self.counts.snapshot())
 
     def restore_orbit(self):
         """Follow the manual, and repeat a rename that Orbit has forgotten."""
@@ -323,7 +327,7 @@ class Operator:
         if version != self.site.code["tables"]:
             self.site.migrate(self.site.orbit_database)
         self.site.start_node()
-        self.ledger.note_orbit_restored(known)
+        self.ledger.note_orbit_restored(*known)
         self.counts.note_orbit_restored(snapshot)
         if name != self.site.name:
             self._bind()
@@ -339,7 +343,8 @@ class Operator:
         if option in {"--since", "--task"} and chosen is None:
             return
         # The manual of 0.13.0 fetches earlier results with --all and --since.
-        is_request = option in {"--earlier", "--task"} or (option != "--missing" and self._has_old("commands"))
+        has_earlier = option == "--earlier" or (option != "--missing" and self._has_old("commands"))
+        is_request = option == "--task" or (has_earlier and not self.ledger.has_given_up_earlier)
         if option == "--since":
             option, results = f"--since {self._times[chosen.number].isoformat()}", results[chosen.number :]
         elif option == "--task":
@@ -360,6 +365,8 @@ class Operator:
     def dismiss(self, option=""):
         """The option is `--gap` or `--earlier`. The manual of 0.13.0 gives up a gap without one."""
         gives_up_gap = option == "--gap" or self._has_old("commands")
+        if option == "--earlier" and self.ledger.awaits_request:
+            return
         if option and not self.site.offers("receiver dismiss", option):
             option = ""
         self.adviser.run(f"receiver dismiss {option}".strip(), gives_up_gap=gives_up_gap)
