@@ -281,7 +281,7 @@ class Operator:
         The way `stopped` is the manual's. With `running`, the receiver is left running, and pauses. With `meddling`,
         somebody also retries all refused results while the user's table is loaded, and the inbox is not. With
         `restarting`, a supervisor restarts the receiver at that moment, and a result arrives. With `hasty`, the
-        receiver is started without a replay.
+        receiver is started without a replay, unless the backup is a release's.
         """
         if not self._backups:
             return
@@ -306,8 +306,8 @@ class Operator:
             self.site.migrate(self.site.database)
         self._observe()
         self.counts.note_restore(snapshot)
-        if way != "hasty":
-            self.site.run("receiver replay --missing")
+        if way != "hasty" or version == "old":
+            self.adviser.replay_after_load(backup)
         self._start_if(was_receiving)
 
     def backup_orbit(self):
