@@ -46,7 +46,7 @@ SLIPS = [
             ("earlier; interrupted 1 replay --earlier", [1]),
             ("backup; arrive; restore 0 restarting", [1, 1]),
             ("backup; arrive; restore 0 hasty; arrive", [1, 1]),
-            ("arrive; retention worker; arrive; reprocess --rebuild", [1, 1]),
+            ("fail; arrive; arrive; retention worker; fix; redeliver; reprocess --rebuild", [1, 1, 1]),
             ("scale 2; arrive; arrive; abandoned 2 reprocess --rebuild", [1, 1, 1]),
             ("arrive; arrive; interrupted 2 reprocess --idempotent; twice reprocess --rebuild", [1, 1]),
         )
