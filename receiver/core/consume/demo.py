@@ -31,6 +31,7 @@ from receiver.core.inbox.outcome import Applied, EventRefused, Undecided
 from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.queries import CALL_TIMEOUT_S, Queries
+from receiver.core.records.unhandled import DEMO_TASK
 from receiver.core.setup.binding import read_database_identity
 from receiver.core.setup.node import check_node
 from receiver.core.setup.startup import check_at_start
@@ -111,7 +112,7 @@ class Demo:
             new_operation_key(),
             SubmitTask(
                 queue_id=self._queue_id,
-                handler="receiver.demo",  # here, Orbit's word for the name of a task
+                handler=DEMO_TASK,  # here, Orbit's word for the name of a task
                 handler_version="v1",
                 payload_version="v1",
                 payload=msgspec.Raw(b"{}"),

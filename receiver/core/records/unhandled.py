@@ -42,7 +42,8 @@ PAGE: Final = sql(
 )
 """The lock waits for the last transactions of a process without a handler."""
 DEMOS_AMONG: Final = sql(
-    f"SELECT event_id FROM receiver_inbox WHERE $scope AND event_id IN ($event_ids) AND {_IS_DEMO}"
+    "SELECT event_id FROM receiver_inbox FORCE INDEX (PRIMARY) WHERE consumer_name IN ($names) AND queue_id = $queue_id"
+    f" AND event_id IN ($event_ids) AND {_IS_DEMO}"
 )
 LOCK_VIEWS: Final = sql(
     "SELECT applied_events FROM receiver_task_views FORCE INDEX (PRIMARY)"

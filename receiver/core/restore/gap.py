@@ -15,7 +15,7 @@ from msgspec import UNSET
 from orbit.protocol.http.replay import ReplaySource
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.sdk import ErrorCode, HTTPError
-from receiver.core.records import unhandled
+from receiver.core.records import event_sql, unhandled
 from receiver.core.records.access import RowReader
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.exemptions import read_exemptions
@@ -179,15 +179,22 @@ async def count_unstored(
             if source is not ReplaySource.EARLIER or error.code != ErrorCode.PERMISSION_DENIED:
                 raise
             break
-        event_ids = [entry.event_id for entry in page.entries]
-        in_inbox = list((await read_exemptions(lanes, scope, earlier_names, event_ids)).stored)
-        demos = await RowReader(lanes, scope, CALL_TIMEOUT_S).fetch(unhandled.DEMOS_AMONG, event_ids=in_inbox)
-        listed += len(event_ids) - len(demos)
-        stored += len(in_inbox) - len(demos)
+        demos = await _find_demos(lanes, scope, [entry.event_id for entry in page.entries])
+        event_ids = [entry.event_id for entry in page.entries if entry.event_id not in demos]
+        listed += len(event_ids)
+        stored += len((await read_exemptions(lanes, scope, earlier_names, event_ids)).stored)
         if (after := page.next or None) is None:
             return Count(listed, listed - stored, is_complete=True)
         pages += bool(listed)
     return Count(listed, listed - stored, is_complete=False)
+
+
+async def _find_demos(lanes: Lane | LanePool, scope: Mapping[str, str], event_ids: list[str]) -> set[str]:
+    """Return the results of `receiver demo` among these. It may have stored them under any name."""
+    rows = RowReader(lanes, scope, CALL_TIMEOUT_S)
+    scopes = await rows.fetch(event_sql.SELECT_SCOPES) if event_ids else []
+    names = [name for name, queue_id in scopes if queue_id == scope["queue_id"]]
+    return {event_id for (event_id,) in await rows.fetch(unhandled.DEMOS_AMONG, names=names, event_ids=event_ids)}
 
 
 async def _read_unhandled(scope: Mapping[str, str], names: Sequence[str], tx: Transaction) -> list[GapReport]:

@@ -84,6 +84,12 @@ class Process:
         self._is_paused = False
         self._subscription.wake()
 
+    def _pause_or_resume(self):
+        if self._queue.health.outage:
+            self.pause()
+        else:
+            self.resume()
+
     async def is_outage_over(self, in_doubt=None, probes=0):
         """Stand for `Probe`, which tests a COMMIT."""
         try:
@@ -113,7 +119,9 @@ class Process:
             while not await self.is_outage_over():  # the check at the start fails, and a supervisor tries again
                 await asyncio.sleep(10)
             self.resume()
-            await _pause_in_outages(self._queue.health, self, self._store, self, lambda: asyncio.sleep(0))
+            await _pause_in_outages(
+                self._queue.health, self._pause_or_resume, self._store, self, lambda: asyncio.sleep(0)
+            )
 
     def _start(self, work):
         def check(task):

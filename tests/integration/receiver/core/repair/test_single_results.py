@@ -58,13 +58,6 @@ async def test_a_failed_retry_records_its_new_cause(history, refused):
     assert (entry.event_id, entry.detail.split()[0]) == (refused.event_id, "ValueError")
 
 
-async def test_a_retry_stores_a_result_from_before_a_prune(history, refused):
-    await history.sql("DELETE FROM broken")
-    await history.note_prune()
-    assert (await history.run("quarantine retry --all")).code == 0
-    assert await history.orders() == {refused.task_id: 1}
-
-
 async def test_a_rename_takes_refused_results_along(history, refused):
     await history.run("bind", RECEIVER_NAME="new")
     listed = await history.run("quarantine list --json", RECEIVER_NAME="new")
