@@ -27,6 +27,7 @@ from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
 from receiver.core.observe.causes import explain_cause
 from receiver.core.quarantine.failure import NOT_KEPT
 from receiver.core.records.fence import is_paused
+from receiver.core.setup.binding import BindingRefused
 from receiver.dashboard import decisions, pages
 from receiver.dashboard.documents import visible_value
 from receiver.dashboard.fields import link, parse_count
@@ -108,7 +109,7 @@ async def respond_with(request: PageRequest, view: Awaitable[Content | Page]) ->
     """Await a view, turn its expected errors into pages, and add the values that every page needs. Safe to cancel."""
     try:
         page = await view
-    except (InvalidValue, InvalidRequest) as error:
+    except (InvalidValue, InvalidRequest, BindingRefused) as error:
         page = _message_page("This cannot be done", str(error), HTTPStatus.BAD_REQUEST)
     except (Unavailable, OrbitError, DatabaseError, TimeoutError) as error:
         page = _error_page(request, error)

@@ -23,7 +23,7 @@ from receiver.core.restore.gap import MissedKind, end_empty, find_missed, read_r
 from receiver.core.restore.loss import LossCheck
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.settings import load_consume_settings
-from receiver.core.setup.binding import find_mismatch, read_database_identity
+from receiver.core.setup.binding import require_bound_database
 from receiver.core.setup.names import read_names
 
 if TYPE_CHECKING:
@@ -41,14 +41,11 @@ async def dismiss(settings: ConsumeSettings, *, missing: bool, gap: bool, earlie
     options = {MissedKind.GAP: gap, MissedKind.EARLIER: earlier, MissedKind.UNHANDLED: unhandled}
     kinds = [kind for kind, is_given in options.items() if is_given]
     async with connect_orbit_and_database(settings, "receiver-dismiss") as (client, lane):
-        subscription = await client.get_subscription(settings.subscription_id)
-        database = await read_database_identity(lane, settings)
-        # No result is stored, so the handler need not be set.
-        if refused := find_mismatch(subscription.binding or None, database, name=settings.consumer_name, handler=True):
-            raise refused
+        await require_bound_database(client, settings.subscription_id, lane, settings.scope)
         await Fence.joined(lane, settings.scope)  # half-restored tables do not show what is lost
         if kinds or missing:
             await _require_manage(client)
+            subscription = await client.get_subscription(settings.subscription_id)
             earlier_names = (await read_names(lane, settings.scope, subscription)).others
             reports = await _give_up(client, lane, settings, earlier_names, kinds)
             loss_check = LossCheck(client, lane, settings.scope, settings.subscription_id)

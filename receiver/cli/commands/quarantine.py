@@ -57,6 +57,7 @@ from receiver.core.restore.deliveries import (
     list_tried_deliveries,
 )
 from receiver.core.settings import load_consume_settings, load_settings
+from receiver.core.setup.binding import require_bound_database
 from receiver.core.setup.node import check_node
 from receiver.core.setup.startup import check_essentials
 
@@ -185,6 +186,8 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
     require_ids_or_option(delivery_ids, cause is not None, "--cause")
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         await check_essentials(lane)
+        check_binding = partial(require_bound_database, lane=lane, scope=settings.scope)
+        await try_orbit_request(check_binding, "Orbit does not say whether this is the receiver's database")
         quarantine = Quarantine(lane, **settings.scope)
         await discard_events(quarantine, *delivery_ids)  # first, so that it takes effect even if Orbit fails
         known_ids = set(await quarantine.read_states(delivery_ids))

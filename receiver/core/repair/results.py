@@ -28,6 +28,7 @@ from receiver.core.repair.discards import discard_events
 from receiver.core.repair.redelivery import change_each
 from receiver.core.repair.reports import ONLY_DISCARDED_HERE, report_discarded
 from receiver.core.restore.deliveries import fetch_events, find_deliveries, list_tried_deliveries
+from receiver.core.setup.binding import require_bound_database
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -88,7 +89,10 @@ async def discard_results(
     Orbit refuses to discard a delivery that a receiver is trying at this moment, and this function does not wait for
     that. The discard in the quarantine still keeps the result from being stored later. Orbit then lists the delivery
     as an unfinished discard, until `finish_discards` or this function is called for it.
+
+    Raises BindingRefused for another database than the receiver's, which cannot know whether a result is stored.
     """
+    await require_bound_database(client, subscription_id, quarantine.lane, quarantine.scope)
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     tried = [delivery for delivery in deliveries if _has_failed(delivery) or _is_counting_down(delivery)]
     await add_missing_rows(client, subscription_id, quarantine, tried)

@@ -171,6 +171,16 @@ async def check_binding(
     return database
 
 
+async def require_bound_database(
+    client: OrbitClient, subscription_id: str, lane: Lane | LanePool, scope: Mapping[str, str]
+) -> None:
+    """Like `check_binding`, for a decision about results that stores none, and so needs no handler."""
+    bound = _binding_of(await client.get_subscription(subscription_id))
+    database = await lane.read(partial(identify_database, scope=scope), budget_s=state.CALL_TIMEOUT_S)
+    if refused := find_mismatch(bound, database, name=scope["consumer_name"], handler=True):
+        raise refused
+
+
 async def bind(
     client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription
 ) -> Binding | None:

@@ -43,6 +43,8 @@ SLIPS = [
         pytest.param(history, rows, marks=pytest.mark.long)
         for history, rows in (
             ("earlier; replay --all", [0]),
+            ("backup; fail; stop; fix; crash retry 0; elsewhere staging discard 0; restore", [1]),
+            ("fail; elsewhere copy discard 0 page; fix; redeliver", [1]),
             ("earlier; interrupted 1 replay --earlier", [1]),
             ("backup; arrive; restore 0 restarting", [1, 1]),
             ("backup; arrive; restore 0 hasty; arrive", [1, 1]),
