@@ -91,12 +91,13 @@ async def consume(
             settings, writes=ALL_TABLES, inbox_suffices=settings.handler is None and page is None
         )
 
+    client = OrbitClient(settings.url, settings.credentials)  # first, so that a wrong setting is not hidden by a wait
     if not await shutdown.unless(decide_mode()):
         _log.info("stopped before any delivery was taken")
         return
     async with (
         HangWatch(shutdown.drain).watching() as hangs,
-        OrbitClient(settings.url, settings.credentials) as client,
+        client,
         open_database(settings) as database,
         open_event_path(
             settings,

@@ -41,6 +41,11 @@ class UserTable(NamedTuple):
     children: list[str]
     triggers: dict[str, str]
 
+    @property
+    def conversion_ddl(self) -> str:
+        """The statement with which an operator makes it transactional."""
+        return f"ALTER TABLE {self.name} ENGINE = InnoDB"
+
 
 async def read_table(transaction: Transaction, name: str) -> UserTable | None:
     """Return None unless the account sees a table with this name. A view is none."""

@@ -210,8 +210,8 @@ class Shop:
         calls = await self.database.sql("SELECT * FROM calls")
         await self.receiver("status")
         await self.receiver("verify --platform")
-        for command in ("replay --missing", "replay --all"):
-            await self.receiver(command, FIXED="1")
+        for command in ("replay --missing", "replay --all", "replay --earlier"):
+            await self.receiver(f"{command} --yes", FIXED="1")  # the worker has had another handler
         assert await self.copies() == set()
         assert await self.database.sql("SELECT * FROM calls") == calls
 
@@ -294,7 +294,7 @@ async def test_a_discard_stays_while_orbit_has_its_event(shop):
 
     await shop.type(prune, ORBIT_RECEIVER_PRUNE_DSN=shop.database.dsns.admin.render())
 
-    await shop.receiver("replay --all", FIXED="1")
+    await shop.receiver("replay --earlier", FIXED="1")
     assert len(await shop.database.sql("SELECT 1 FROM receiver_quarantine")) == 1
     assert await shop.database.sql("SELECT * FROM calls") == []
 
@@ -315,7 +315,7 @@ async def test_a_pruned_discard_is_not_stored_after_a_restore_of_orbit(shop):
             values = {column: value for column, value in row.items() if column not in generated}
             assignments = ", ".join(f"`{column}` = %s" for column in values)
             await sql(shop.platform_dsn, f"INSERT INTO {table} SET {assignments}", *values.values())
-    replayed = await shop.receiver("replay --all", FIXED="1")
+    replayed = await shop.receiver("replay --earlier", FIXED="1")
 
     assert "pruned=1" in replayed.out
     assert await shop.database.sql("SELECT * FROM calls") == []

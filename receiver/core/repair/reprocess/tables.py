@@ -34,7 +34,7 @@ def find_objection(tables: Sequence[UserTable], *, is_embedded: bool) -> str | N
 
 def _objections_to(table: UserTable, rebuilt: Collection[str]) -> Iterator[str]:
     if not table.is_transactional:
-        yield f"{table.name} has no transactions; run: ALTER TABLE {table.name} ENGINE = InnoDB"
+        yield f"{table.name} has no transactions; run: {table.conversion_ddl}"
     for child in table.children:
         if table.has_rows and child not in rebuilt:
             yield (
