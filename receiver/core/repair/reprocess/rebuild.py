@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from orbit.error_numbers import TABLE_DENIED
+from orbit.error_numbers import ROW_IS_REFERENCED, ROW_IS_REFERENCED_BY, TABLE_DENIED
 from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import format_time
@@ -50,7 +50,6 @@ if TYPE_CHECKING:
 LONGEST_STEP_S: Final = 3600.0
 """Deleting a large table, or counting a large inbox, takes longer than a call of the function may."""
 
-_ROW_IS_REFERENCED: Final = frozenset({1217, 1451})
 _USE_IDEMPOTENT: Final = "so a rebuild would lose their rows; correct the rows with --idempotent instead"
 
 
@@ -242,7 +241,7 @@ async def _delete_all(tx: Transaction, table: str) -> None:
     try:
         await user_tables.delete_all(tx, table)
     except StatementFailed as error:
-        if error.errno not in _ROW_IS_REFERENCED:
+        if error.errno not in {ROW_IS_REFERENCED, ROW_IS_REFERENCED_BY}:
             raise
         raise RepairRefused(
             f"a foreign key keeps the rows of {table} from being deleted; if it is the table's own, empty it yourself"

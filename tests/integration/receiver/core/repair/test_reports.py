@@ -99,8 +99,8 @@ async def test_another_receiver_cannot_give_up_an_acknowledged_result(shop, fail
     _, delivery_id = failed
     await shop.change("state = 'ACKED', acked_at = UTC_TIMESTAMP()")
     await shop.tables.sql("UPDATE receiver_quarantine SET consumer_name = 'audit'")
-    await succeeds(shop, f"quarantine discard {delivery_id}", shop.variables | {"RECEIVER_NAME": "audit"})
-    assert await state_in_orbit(shop) == "ACKED"
+    answer = await shop.run(f"quarantine discard {delivery_id}", shop.variables | {"RECEIVER_NAME": "audit"})
+    assert (answer.code, await state_in_orbit(shop)) == (1, "ACKED")
 
 
 @pytest.mark.medium
