@@ -291,7 +291,10 @@ def receiver(sh):
     sh("receiver rebuild-view")
     sh("receiver replay --missing --dry-run")
     sh("receiver replay --all")
-    sh.values["mode"] = "--idempotent" if sh.has("receiver reprocess --idempotent") else ""  # the upgrade's step
+    # Both are steps of the upgrade.
+    sh.values["earlier"] = "--earlier" if sh.has("receiver replay --earlier") else "--all"
+    sh.values["mode"] = "--idempotent" if sh.has("receiver reprocess --idempotent") else ""
+    sh("receiver replay $earlier")
     sh("receiver reprocess --run again --handler shop:nothing $mode")
     sh("receiver reprocess --run broken --handler shop:absent $mode")
     sh("receiver bind")
