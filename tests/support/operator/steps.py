@@ -343,7 +343,8 @@ class Operator:
         if option in {"--since", "--task"} and chosen is None:
             return
         # The manual of 0.13.0 fetches earlier results with --all and --since.
-        has_earlier = option == "--earlier" or (option != "--missing" and self._has_old("commands"))
+        is_narrow = option == "--missing" or (option == "--gap" and self.site.offers("receiver replay", option))
+        has_earlier = option == "--earlier" or (not is_narrow and self._has_old("commands"))
         is_request = option == "--task" or (has_earlier and not self.ledger.has_given_up_earlier)
         if option == "--since":
             option, results = f"--since {self._times[chosen.number].isoformat()}", results[chosen.number :]
