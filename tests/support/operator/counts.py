@@ -139,7 +139,8 @@ class Counts:
     def note_orbit_restored(self, snapshot):
         for number, trouble in self._troubles.items():
             then = snapshot[number]
-            if not trouble.is_in_database:
+            # The restore may have undone the only record of a discard, so the result rightly fails again.
+            if not trouble.is_in_database or trouble.may_database_lack_discard:
                 trouble.allow(then.possible - {None}, Doubt.ORBIT_RESTORED)
             if not then.is_in_orbit:
                 trouble.forget_in_orbit(Doubt.ORBIT_RESTORED)
