@@ -19,7 +19,7 @@ import msgspec
 from orbit import tracing
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.errors import InvalidJSON
-from orbit.protocol.json.values import parse_time
+from orbit.protocol.json.values import parse_time, unix_time_of
 from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
 from receiver.core.records.outbox.states import RowState, is_derived
@@ -134,7 +134,7 @@ class Sender:
         return {
             row: SendResult(RowState.SUBMITTED, task_id=task_id)
             for row, task_id in task_ids.items()
-            if task_id and _unix_time_of(task_id) >= recently
+            if task_id and unix_time_of(task_id) >= recently
         }
 
     async def _submit_by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
@@ -150,10 +150,6 @@ class Sender:
                 # times, which always differ in a replay.
                 outcomes[row] = outcomes[row]._replace(other_payload=False)
         return outcomes
-
-
-def _unix_time_of(task_id: str) -> float:
-    return int(task_id[:12], 16) / 1000
 
 
 def _is_older_than_retention(row: DueTask, removed_until: str | None) -> bool:

@@ -55,6 +55,11 @@ def new_ids(count: int) -> list[str]:
     return [begin + text[at : at + 20] for at in range(0, len(text), 20)]
 
 
+def unix_time_of(identifier: str) -> float:
+    """Return when an identifier of `new_id` was made, by its maker's clock."""
+    return int(identifier[:12], 16) / 1000
+
+
 def parse_id(value: object, path: str) -> str:
     """Parse an identifier: exactly 32 lowercase hexadecimal digits."""
     if not isinstance(value, str) or _ID.fullmatch(value) is None:

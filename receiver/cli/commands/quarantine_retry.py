@@ -105,7 +105,8 @@ async def _store_events(
 ) -> None:
     """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored.
 
-    Only if the operator has named them (`are_named`) are events stored that the handler has probably had.
+    Only if the operator has named them (`are_named`) are events stored that the handler has probably had, or whose key
+    a new task has reused.
 
     A failure `is_intended` if the handler has refused a result on purpose. That is no bug to repair.
     """
@@ -128,7 +129,7 @@ async def _store_events(
                 # The store reads the fence too, but would wait for each event in turn.
                 await quarantine.lane.read(fence.check, budget_s=CALL_S)
                 event_ids = await quarantine.read_event_ids([delivery_id] if are_named else [])
-                with admission.requested(event_ids.get(delivery_id)):
+                with admission.requested(event_ids.get(delivery_id), is_named=are_named):
                     result = await _try_to_store(store, quarantine, delivery_id, is_intended)
                 if "reason" not in result:  # only a failure has a reason
                     stored_ids.append(delivery_id)

@@ -86,6 +86,10 @@ class InvalidEvent(EventRefused):
     outcome = Outcome.INVALID
 
 
+class Premature(InvalidEvent):
+    """A running receiver is about to record the fact that decides about this event."""
+
+
 class EventConflict(EventRefused):
     """The inbox has this event id with other content."""
 

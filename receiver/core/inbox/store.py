@@ -20,8 +20,9 @@ from orbit.error_numbers import DUPLICATE_KEY
 from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import DuplicateKey, Kind, NotCommitted, Stage
 from orbit.runtime.logs import get_logger
+from orbit.runtime.throttle import BATCH_S
 from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
-from receiver.core.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
+from receiver.core.inbox.outcome import Applied, EventConflict, InvalidEvent, Premature, VersionConflict
 from receiver.core.inbox.record import Record, record_of
 from receiver.core.inbox.retries import Standing, family_of, is_outdated, may_have_relatives
 from receiver.core.inbox.statements import (
@@ -56,6 +57,9 @@ MAX_ROUNDS: Final = 3
 """One call gives up after its transaction has failed this often with a duplicate key, or this often with NOT_NEWER.
 The first failure is normal, and the second can be a race with another receiver."""
 
+PREMATURE_WAIT_S: Final = 2 * BATCH_S
+"""A relay marks its rows in batches. An event that is still `Premature` after this time is refused."""
+
 _APPLIED: Final = Applied(applied=True, duplicate=False)
 _STALE: Final = Applied(applied=False, duplicate=False)
 _DUPLICATE: Final = {applied: Applied(applied=applied, duplicate=True) for applied in (False, True)}
@@ -73,7 +77,7 @@ class _Conflicts(Exception):
 class Admit(Protocol):
     """Checks in each transaction that storing is still safe."""
 
-    def begin(self, transaction: Transaction) -> Sequence[BoundStatement]:
+    def begin(self, transaction: Transaction, events: Sequence[Event]) -> Sequence[BoundStatement]:
         """Return the queries that must run after the inbox and the views were written. It may refuse like `judge`."""
 
     def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> Mapping[str, Exception]:
@@ -165,6 +169,7 @@ class Store:
         lookup, compare = self.expects_duplicates, False
         verdicts: dict[str, Verdict] = {}
         duplicate_rounds = not_newer_rounds = 0
+        has_waited = False
         while True:
             if lookup:
                 verdicts |= await self._find_stored(records, deadline)
@@ -185,7 +190,11 @@ class Store:
                 # This can only be the primary key. The start-up check ensures that there is no other unique key.
                 lookup, duplicate_rounds = True, duplicate_rounds + 1
             except _Conflicts as conflicts:
-                verdicts |= conflicts.args[0]
+                if has_waited or not any(isinstance(error, Premature) for error in conflicts.args[0].values()):
+                    verdicts |= conflicts.args[0]
+                else:
+                    await asyncio.sleep(PREMATURE_WAIT_S)
+                    has_waited = True
             except NotCommitted as error:
                 # NOT_NEWER can occur even with `compare`: a view that does not exist yet cannot be locked, so another
                 # transaction can create it meanwhile. But a user's trigger can raise the same error every time, so the
@@ -227,7 +236,7 @@ class Store:
         With `compare`, the views are locked and read before they are written. Without it, this fails with NOT_NEWER if
         an event is not newer than its view, or if the handler would get an event of a task that has already succeeded.
         """
-        checks = self._admit.begin(transaction)
+        checks = self._admit.begin(transaction, [record.event for record in records])
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
         insert_events = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
         earlier_names = () if calls is None else self._earlier_names()
@@ -291,7 +300,7 @@ class Store:
         The caller must lock their views, and record in this transaction that the handler has had them. Raises
         HandlerFailed and NotCommitted.
         """
-        checks, earlier_names = self._admit.begin(transaction), self._earlier_names()
+        checks, earlier_names = self._admit.begin(transaction, ()), self._earlier_names()
         related = [event for event in events if may_have_relatives(event)]
         ranking = self._rank_in_families(related, earlier_names, frozenset())
         answers = await transaction.together(*ranking, *checks)

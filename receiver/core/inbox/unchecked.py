@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class _AdmitAll:
-    def begin(self, transaction: Transaction) -> Sequence[BoundStatement]:
+    def begin(self, transaction: Transaction, events: Sequence[Event]) -> Sequence[BoundStatement]:
         return ()
 
     def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> Mapping[str, Exception]:

@@ -1,7 +1,8 @@
 """Check, on each new connection and in each transaction that stores events, that this receiver may still store them.
 
 While a receiver runs, the DSN can start to point to another database, a backup can be restored, the receiver can be
-renamed or get a handler, old tasks can be pruned, and a table of the handler can be rebuilt.
+renamed or get a handler, old tasks can be pruned, a table of the handler can be rebuilt, and a new task can reuse the
+key of a result.
 
 An instance or a command that changes the name or the handler, prunes tasks or rebuilds, first commits a *note*, which
 is a named value in `receiver_state`. A storing transaction reads the notes after it has written the inbox and the
@@ -24,10 +25,12 @@ from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.core.inbox.outcome import InvalidEvent
 from receiver.core.records import state, unhandled
+from receiver.core.records.outbox.earlier_tasks import parse_rows_without_task, query_rows_without_task
 from receiver.core.records.rebuilds import HOLD_NOTE, parse_hold
 from receiver.core.records.state import SHARED_OWNER
 from receiver.core.setup import names
 from receiver.core.setup.binding import HANDLER_NOTE, identify_database
+from receiver.core.setup.lost_orders import refuse_results_of_lost_orders
 from receiver.core.setup.patches import require_write_guards
 from receiver.core.setup.time_zone import check_time_zone
 
@@ -72,7 +75,8 @@ class Admission:
         self._check_server = check_server
         self._reads_notes = False
         self._binding: Binding | None = None
-        self._requested: set[str | None] = set()
+        self._requested: dict[str | None, bool] = {}
+        """Whether the operator has named each of these events."""
         self.earlier_names: Sequence[str] = ()
 
     @property
@@ -114,34 +118,46 @@ class Admission:
             raise Refusal("this is not the database to which the subscription is bound")
 
     @contextmanager
-    def requested(self, event_id: str | None) -> Iterator[None]:
-        """While the context is open, admit this event however old it is, because an operator has asked for it."""
-        self._requested.add(event_id)
+    def requested(self, event_id: str | None, *, is_named: bool = False) -> Iterator[None]:
+        """While the context is open, admit this event however old it is, because an operator has asked for it.
+
+        If it `is_named` by its id, and not just one of many, admit it also with a reused key.
+        """
+        self._requested[event_id] = is_named
         try:
             yield
         finally:
-            self._requested.discard(event_id)
+            self._requested.pop(event_id, None)
 
     async def check(self, transaction: Transaction) -> None:
         """Raise Refusal if this receiver must not store anything now."""
         self._judge_notes(await transaction.together(*self.begin(transaction)))
 
-    def begin(self, transaction: Transaction) -> list[BoundStatement]:
+    def begin(self, transaction: Transaction, events: Sequence[Event] = ()) -> list[BoundStatement]:
         """Have the fence checked before COMMIT, and return the queries for `judge`."""
+        settings = self._settings
         self._require_fence(transaction)
-        if transaction.is_oceanbase and self._settings.handler is not None:
+        if transaction.is_oceanbase and settings.handler is not None:
             transaction.check_last(partial(self.check_notes, transaction))
-        return self._queries_for_notes()
+        queries = self._queries_for_notes()
+        # An embedded Orbit loses its tasks together with their rows in the outbox.
+        if queries and settings.handler is not None and not settings.embedded:
+            queries += query_rows_without_task(settings.scope["queue_id"], (event.key for event in events))
+        return queries
 
     def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> dict[str, Exception]:
-        """Raise Refusal like `check`, or return the errors of events that are too old."""
-        pruned_until = self._judge_notes(answers)
+        """Raise Refusal like `check`, or return the errors of events that are too old, or whose key was reused."""
+        pruned_until = self._judge_notes(answers[:1])
+        errors: dict[str, Exception] = {}
+        if rows := parse_rows_without_task(answers[1:]):
+            unnamed = (event for event in events if not self._requested.get(event.event_id))
+            errors = refuse_results_of_lost_orders(unnamed, rows)
         if pruned_until is None or self._settings.handler is None:
-            return {}
+            return errors
         # Pruning has deleted the inbox rows of events this old, so the inbox cannot recognise such an event as a
         # duplicate, and the handler would get it twice. Only an Orbit that was restored from a backup delivers one.
         too_old = {event.event_id for event in events if event.occurred_at <= pruned_until}
-        return {event_id: InvalidEvent(_PRUNED_REASON) for event_id in too_old - self._requested}
+        return errors | {event_id: InvalidEvent(_PRUNED_REASON) for event_id in too_old - self._requested.keys()}
 
     async def check_notes(self, transaction: Transaction) -> None:
         """Raise Refusal after a rename, during a rebuild, or if only another instance has a handler."""
