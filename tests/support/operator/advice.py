@@ -72,15 +72,6 @@ class Adviser:
             self._ledger.note_request(self._ledger.results)
         return process
 
-    def replay_after_load(self, backup):
-        """A release's backup lacks the last table of a dump. Only for such a one is the advice to drop tables taken."""
-        output = self._site.run("receiver replay --missing").output
-        advice = re.search(r"has no table (\w+),.* drop the tables (\w+) and (\w+), and run `receiver migrate`", output)
-        if advice and advice[1] not in backup:
-            self._site.database.sql(f"DROP TABLE `{advice[2]}`, `{advice[3]}`")
-            self._site.migrate(self._site.database)
-            self._site.run("receiver replay --missing")
-
     def _let_time_pass(self):
         self._site.settle()
         self._site.run_loops()

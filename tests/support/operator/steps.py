@@ -303,11 +303,13 @@ class Operator:
         self.site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
         self.site.wait_for_start()
         if version != self.site.code["tables"]:
+            # The manual's step for a release's backup, which lacks the last table of a dump.
+            self.site.database.sql("DROP TABLE 0_receiver_fence, zzz_receiver_fence")
             self.site.migrate(self.site.database)
         self._observe()
         self.counts.note_restore(snapshot)
         if way != "hasty" or version == "old":
-            self.adviser.replay_after_load(backup)
+            self.site.run("receiver replay --missing")
         self._start_if(was_receiving)
 
     def backup_orbit(self):
