@@ -10,6 +10,7 @@ import os
 import sys
 import sysconfig
 import traceback
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final
@@ -32,6 +33,7 @@ _INSTALLED: Final = tuple(
 )
 _CALLERS: Final = (*_PROJECT, *(f"{folder}{name}/" for folder in _INSTALLED for name in ("celery", "sentry_sdk")))
 """The packages that call a task on its way from a worker."""
+_COMPILED: Final = tuple(EXTENSION_SUFFIXES)
 _STANDARD: Final = tuple({f"{sysconfig.get_path(name)}/" for name in ("stdlib", "platstdlib")})
 _LIBRARIES: Final = ("<frozen ", "<string>", "<sqlalchemy ", *_PROJECT, *_INSTALLED, *_STANDARD)
 """How the names of files begin that users do not write themselves, if their program is not installed as a package."""
@@ -95,7 +97,15 @@ def module_of(error: BaseException) -> str | None:
 
 def _stack(error: BaseException) -> list[tuple[str, FrameType]]:
     trace = traceback_of(members(error)[0])
-    return [(f"{frame.f_code.co_filename}:{number}", frame) for frame, number in traceback.walk_tb(trace)]
+    return [(f"{_file_of(frame)}:{number}", frame) for frame, number in traceback.walk_tb(trace)]
+
+
+def _file_of(frame: FrameType) -> str:
+    """Cython gives a library's frames relative names, such as `lib/sqlalchemy/...`, which look like a user's."""
+    module_file = dict.get(frame.f_globals, "__file__")
+    if type(module_file) is str and module_file.startswith(_INSTALLED) and module_file.endswith(_COMPILED):
+        return module_file
+    return frame.f_code.co_filename
 
 
 def portable_line(error: BaseException) -> str:
