@@ -7,17 +7,20 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import closing
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import Connection, Engine, TableClause
-from sqlalchemy.exc import UnboundExecutionError
+from sqlalchemy.exc import DBAPIError, UnboundExecutionError
 
 if TYPE_CHECKING:
     from orbit.mysql.connection.application import Application
 
 _SAMPLE_WRITE: Final = TableClause("receiver_receipts").update()
 """It is never executed. The `RoutingSession` of SQLAlchemy's documentation would send an INSERT to a replica."""
+_OTHER_SERVER_KEPT_S: Final = 1.0
+"""An engine's address can move to our server at any time. But one for a replica should not connect for each result."""
 
 
 class AmbiguousBind(TypeError):
@@ -31,8 +34,19 @@ class Destination(NamedTuple):
     has_our_name: bool
     has_autocommit: bool
 
+    @property
+    def may_follow_failover(self) -> bool:
+        """Whether only the server is another, as it is until an address has moved to the new primary."""
+        return self.has_our_name and not self.is_our_server
 
-_destinations: Final[WeakKeyDictionary[Engine, tuple[Application, Destination]]] = WeakKeyDictionary()
+
+class _Answer(NamedTuple):
+    destination: Destination
+    compared_with: Application
+    asked_at: float
+
+
+_answers: Final[WeakKeyDictionary[Engine, _Answer]] = WeakKeyDictionary()
 
 
 def bind_of(session: Any) -> Engine | Connection:
@@ -70,22 +84,48 @@ def known_destination(engine: Engine, ours: Application) -> Destination | None:
     """Return what `destination_of` would, if that needs no connection."""
     if engine.dialect.name != "mysql":
         return Destination(is_our_server=False, has_our_name=False, has_autocommit=False)
-    compared_with, destination = _destinations.get(engine, (None, None))
-    return destination if compared_with == ours else None  # after a failover, ours is another server
+    answer = _answers.get(engine)
+    if answer is None or answer.compared_with != ours:  # after a failover, ours is another server
+        return None
+    has_expired = answer.destination.may_follow_failover and monotonic() - answer.asked_at > _OTHER_SERVER_KEPT_S
+    return None if has_expired else answer.destination
 
 
 def destination_of(engine: Engine, ours: Application) -> Destination:
+    """Return the known destination, or else `ask_destination`."""
+    return known_destination(engine, ours) or ask_destination(engine, ours)
+
+
+def ask_destination(engine: Engine, ours: Application) -> Destination:
     """Ask a connection of the engine, because one server can have several addresses. Raises SQLAlchemy's errors.
 
     This blocks, or needs a greenlet if the engine is async. The answer is kept.
     """
+    destination, driver_error = None, engine.dialect.loaded_dbapi.Error
+    with engine.connect() as pooled:
+        try:
+            destination = _ask(pooled, ours)
+        except driver_error:
+            pooled.invalidate()
+    if destination is None or destination.may_follow_failover:
+        # The pool can still have connections to a former primary. It is the application's, so it is left as it is.
+        pool = engine.pool.recreate()
+        try:
+            with Connection(engine, pool.connect()) as new:
+                destination = _ask(new, ours)
+        except driver_error as error:
+            raise DBAPIError.instance(None, None, error, driver_error) from error
+        finally:
+            pool.dispose()
+    _answers[engine] = _Answer(destination, ours, monotonic())
+    return destination
+
+
+def _ask(connection: Connection, ours: Application) -> Destination:
     from orbit.mysql.connection.session import SERVER_ID  # a process that only sends tasks needs no driver of ours
 
-    if (destination := known_destination(engine, ours)) is None:
-        # A bare cursor, because neither the application's listeners nor `watch` should take this for a read.
-        with engine.connect() as connection, closing(connection.connection.cursor()) as cursor:
-            cursor.execute(f"SELECT {SERVER_ID}, DATABASE(), @@autocommit")
-            ((server, database, autocommit),) = cursor.fetchall()
-        destination = Destination(server == ours.server_id, database == ours.database, bool(autocommit))
-        _destinations[engine] = ours, destination
-    return destination
+    # A bare cursor, because neither the application's listeners nor `watch` should take this for a read.
+    with closing(connection.connection.cursor()) as cursor:
+        cursor.execute(f"SELECT {SERVER_ID}, DATABASE(), @@autocommit")
+        ((server, database, autocommit),) = cursor.fetchall()
+    return Destination(server == ours.server_id, database == ours.database, bool(autocommit))

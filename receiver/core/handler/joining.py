@@ -10,15 +10,17 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
 from sqlalchemy import Connection, Engine
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import greenlet_spawn
 
 from receiver.core.handler.after_commit import WaitingListeners
 from receiver.core.handler.binding import Connect, SessionBinding, active_binding
-from receiver.core.handler.binds import AmbiguousBind, bind_of, destination_of
+from receiver.core.handler.binds import Destination, ask_destination, bind_of, destination_of, known_destination
 from receiver.core.handler.dbapi import own_queries
 from receiver.core.handler.engine import create_joined_connection, is_handler_session
+from receiver.core.handler.guard import Advice
 from receiver.core.handler.joined_dbapi import JoinedConnection, Peers
 
 if TYPE_CHECKING:
@@ -40,6 +42,11 @@ _NEEDS_ASYNC_WITH: Final = "an async session joins with `async with`, and a bloc
 _OTHER_DATABASE: Final = (
     "the joined session's engine does not lead to the receiver's database, so its rows cannot commit with the event"
 )
+_POINT_AT_PRIMARY: Final = "give its URL an address that follows the primary, or name the new primary and restart"
+_OTHER_SERVER: Final = (
+    f"the joined session's engine leads to another server than the receiver's database: {_POINT_AT_PRIMARY}"
+)
+_CANNOT_CONNECT: Final = Advice(f"the joined session's engine cannot connect. After a failover, {_POINT_AT_PRIMARY}")
 
 
 class Join(SessionBinding):
@@ -69,6 +76,23 @@ class Join(SessionBinding):
         self._from_factories.add(session)
         self._add(session)
 
+    def check_default_engine(self, session: Session) -> None:
+        """Fail the event unless a factory's session leads to our database. Needs a greenlet for an async engine."""
+        engine, dbapi = _default_engine(session), self.call.dbapi
+        if engine is None or engine.pool is self.call.engine.sync_engine.pool:  # as for `transaction.connection`
+            return
+        destination = known_destination(engine, dbapi.application)
+        if destination is None or (destination.has_our_name and not self._is_our_database(destination)):
+            try:
+                with own_queries():
+                    destination = ask_destination(engine, dbapi.application)
+            except DBAPIError as error:
+                if error.orig is not None:
+                    error.orig.add_note(_CANNOT_CONNECT)
+                raise
+        if not self._is_our_database(destination):
+            dbapi.refuse(_OTHER_SERVER if destination.has_our_name else _OTHER_DATABASE)
+
     def connect(
         self, transaction: SessionTransaction, default_connect: Connect, bind: Engine | Connection, options: Any
     ) -> Connection:
@@ -76,13 +100,15 @@ class Join(SessionBinding):
         if isinstance(bind, Connection):
             return default_connect(bind, options)
         if not self._is_ours(bind):
-            if session in self._from_factories and _is_default_engine(session, bind):
-                self.call.dbapi.refuse(_OTHER_DATABASE)
+            for from_factory in self._from_factories:
+                if _default_engine(from_factory) is bind:  # it can depend on what the block has set, such as a tenant
+                    self.check_default_engine(from_factory)
+        if not self._is_ours(bind):  # that check can find that its address has just moved
             return default_connect(bind, options)
         self._add(session)
         connection, _ = self._connections.get((session, bind), (None, None))
         if connection is None or connection.closed:
-            has_autocommit = destination_of(bind, self.call.dbapi.application).has_autocommit
+            has_autocommit = self._destination(bind).has_autocommit
             dbapi = JoinedConnection(self.call, self._peers, has_autocommit=has_autocommit)
             connection = create_joined_connection(self.call.engine, bind, dbapi)
             self._connections[session, bind] = connection, dbapi
@@ -103,11 +129,15 @@ class Join(SessionBinding):
                 self.take_over(transaction)
 
     def _is_ours(self, engine: Engine) -> bool:
-        dbapi = self.call.dbapi
+        return self._is_our_database(self._destination(engine))
+
+    def _destination(self, engine: Engine) -> Destination:
         with own_queries():  # an engine's first connection examines the server
-            destination = destination_of(engine, dbapi.application)
+            return destination_of(engine, self.call.dbapi.application)
+
+    def _is_our_database(self, destination: Destination) -> bool:
         # Each server of an OceanBase cluster has its own id.
-        return destination.has_our_name and (destination.is_our_server or dbapi.transaction.is_oceanbase)
+        return destination.has_our_name and (destination.is_our_server or self.call.dbapi.transaction.is_oceanbase)
 
     def _clear_registries(self) -> None:
         """Do what `remove()` does. Nobody else would, because the scope's thread, task or app context ends."""
@@ -132,7 +162,12 @@ class JoinBlock(Generic[S]):
             self._call.dbapi.refuse(_NEEDS_ASYNC_WITH)
         if self._call.dbapi.on_loop:
             self._call.dbapi.refuse(_NEEDS_THREAD)
-        self._begin(session)
+        join = self._begin(session)
+        try:
+            join.check_default_engine(_blocking(session))
+        except BaseException as error:
+            self.__exit__(type(error))
+            raise
         return session
 
     def __exit__(self, error_type: object, *_: object) -> None:
@@ -140,10 +175,16 @@ class JoinBlock(Generic[S]):
             self._end(has_raised=error_type is not None)
 
     async def __aenter__(self) -> S:
+        """Safe to cancel, because a cancellation fails the event."""
         session = self._new_session()
         if not isinstance(session, AsyncSession):
             self._call.dbapi.refuse(_NEEDS_THREAD)
-        self._begin(session)
+        join = self._begin(session)
+        try:
+            await greenlet_spawn(join.check_default_engine, _blocking(session))
+        except BaseException as error:
+            await self.__aexit__(type(error))
+            raise
         return session
 
     async def __aexit__(self, error_type: object, *_: object) -> None:
@@ -162,7 +203,7 @@ class JoinBlock(Generic[S]):
             dbapi.refuse(_NO_FACTORY)
         return cast("S", session)
 
-    def _begin(self, session: Any) -> None:
+    def _begin(self, session: Any) -> Join:
         session, join = _blocking(session), active_binding()
         if not isinstance(join, Join) or join.call is not self._call:
             join = Join(self._call)
@@ -173,6 +214,7 @@ class JoinBlock(Generic[S]):
         elif session not in join.sessions:  # a scoped session can be that of the outer block
             self._sessions, self._close = lambda: [session], session.close
         join.cover(session, self._factory)
+        return join
 
     def _end(self, *, has_raised: bool) -> None:
         if has_raised:
@@ -180,12 +222,12 @@ class JoinBlock(Generic[S]):
         self._close()
 
 
-def _blocking(session: Session | AsyncSession) -> Session:
-    return session.sync_session if isinstance(session, AsyncSession) else session
+def _blocking(session: Any) -> Session:
+    return session.sync_session if isinstance(session, AsyncSession) else cast("Session", session)
 
 
-def _is_default_engine(session: Session, engine: Engine) -> bool:
+def _default_engine(session: Session) -> Engine | None:
     try:
-        return bind_of(session) is engine
-    except AmbiguousBind:
-        return False
+        return bind_of(session).engine
+    except Exception:  # noqa: BLE001 - the application's `get_bind` can need a model, a shard or a tenant
+        return None
