@@ -322,6 +322,9 @@ async def _ask_about_dangers(
         others := await last_handler.find_receivers_with_same_handler(lane, settings, earlier_names)
     ):
         _confirm(f"the receiver {others[0]} has the same handler, so a replay can double your rows", request)
+    if not last_name:
+        # A backup from before the first start lacks this record, and a receiver that has only paused writes none.
+        await last_handler.record_configured_handler(client, lane, settings, earlier_names)
 
 
 def _confirm(danger: str, request: _Request) -> None:
