@@ -97,8 +97,12 @@ def settled_until(status: RemovalStatus) -> datetime:
 
     CLOCK_MARGIN also ensures that the returned time is earlier than any event that Orbit has yet to commit.
     """
-    deliverable = parse_time(status.open_since or status.now, "open_since") - CLOCK_MARGIN
-    return min(deliverable, parse_time(status.removed_until or status.now, "removed_until"))
+    return min(deliverable_since(status), parse_time(status.removed_until or status.now, "removed_until"))
+
+
+def deliverable_since(status: RemovalStatus) -> datetime:
+    """Return a time before each event that Orbit has yet to deliver or to commit."""
+    return parse_time(status.open_since or status.now, "open_since") - CLOCK_MARGIN
 
 
 def _earliest(deliveries: list[DeliveryRecord]) -> datetime | None:

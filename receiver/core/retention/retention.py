@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -30,6 +30,7 @@ from receiver.core.records.outbox import pruning as outbox
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.gap import find_missed
 from receiver.core.restore.loss import LossCheck
+from receiver.core.retention import horizon
 from receiver.core.retention.cleaner import load_cleaners
 from receiver.core.retention.common import run_paced
 from receiver.core.retention.dependencies import Dependencies
@@ -86,6 +87,7 @@ class RetentionJob:
         self._kept_all_failures = True
         self._may_delete_exceptions = True
         self._held_by: Sequence[str] = ()
+        self._has_overdue_result = False
         self._failing: set[str] = set()
         self._cleaners = load_cleaners()
 
@@ -122,7 +124,8 @@ class RetentionJob:
         """Remove what is too old now. Raises RepairRefused, OrbitError and DatabaseError. Safe to cancel."""
         # After a restore, the inbox can lack results that only a replay from Orbit brings back, so Orbit must keep
         # them. Orbit's time is read before that check, so that the check covers every task which this pass can delete.
-        orbit_now = parse_time((await self.client.get_removal(self._queue_id)).now, "now")
+        status = await self.client.get_removal(self._queue_id)
+        orbit_now = parse_time(status.now, "now")
         if await self._loss_check.find_missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
         refuse_while_missed(await find_missed(self.client, self.lanes, self.settings))
@@ -140,7 +143,8 @@ class RetentionJob:
         for cleaner in self._cleaners:
             await cleaner.before_sweep(self, cutoffs)
         owed_since = await before_failing_results(self._rows, orbit_now) or orbit_now
-        sweep = Sweep(self.client, self.lanes, self._commit_sweep, self.settings, cutoffs, owed_since=owed_since)
+        swept = self._hold_back(cutoffs, now, owed_for=orbit_now - min(owed_since, horizon.deliverable_since(status)))
+        sweep = Sweep(self.client, self.lanes, self._commit_sweep, self.settings, swept, owed_since=owed_since)
         thorough = time.monotonic() >= self._next_thorough_pass_at
         for name in self._names:
             await sweep.remove_from_inbox(name, thorough=thorough)
@@ -157,6 +161,21 @@ class RetentionJob:
             _log.info("old tasks removed", in_orbit=in_orbit, views=sweep.removed_views)
         for cleaner in reversed(self._cleaners):
             await cleaner.after_sweep(self, cutoffs, thorough=thorough)
+
+    def _hold_back(self, cutoffs: Cutoffs, now: datetime, *, owed_for: timedelta) -> Cutoffs:
+        """Keep the rows that are newer than a result which the handler has yet to get.
+
+        Only a time records which rows were deleted, and it must stay before that result. So if a separate Orbit is
+        restored, nothing would show that the handler has had the newer ones. A period under CLOCK_MARGIN accepts that.
+        """
+        if self.settings.embedded or now - cutoffs.finished < horizon.CLOCK_MARGIN:
+            return cutoffs
+        limit = now - owed_for
+        is_overdue = limit + horizon.CLOCK_MARGIN < cutoffs.finished  # `owed_for` includes the margin
+        if is_overdue and not self._has_overdue_result:
+            _log.warning("old tasks held back", reason="an older result is not stored yet; run: receiver status")
+        self._has_overdue_result = is_overdue
+        return Cutoffs(finished=min(cutoffs.finished, limit), failed=min(cutoffs.failed, limit))
 
     async def _keys_to_keep(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of the tasks that Orbit must not delete, however old they are.

@@ -49,6 +49,8 @@ SLIPS = [
             ("backup; arrive; restore 0 restarting", [1, 1]),
             ("backup; arrive; restore 0 hasty; arrive", [1, 1]),
             ("fail; arrive; arrive; retention worker; fix; redeliver; reprocess --rebuild", [1, 1, 1]),
+            ("arrive; fail; arrive; backup_orbit; retention worker; restore_orbit", [1, 1, 1]),
+            ("backup early; start; restore 0 running; twin", [1]),
             ("scale 2; arrive; arrive; abandoned 2 reprocess --rebuild", [1, 1, 1]),
             ("arrive; arrive; interrupted 2 reprocess --idempotent; twice reprocess --rebuild", [1, 1]),
         )

@@ -5,7 +5,6 @@
 import asyncio
 import os
 import sys
-from datetime import timedelta
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient, WorkerRunner
@@ -13,6 +12,7 @@ from receiver.core.config.retention import Retention
 from receiver.core.consume.database import open_database
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.repair.results import discard_results, retry_results
+from receiver.core.retention import horizon
 from receiver.core.retention.retention import RetentionJob
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.names import read_names
@@ -30,7 +30,7 @@ async def _apply_retention(settings, client, lanes):
     names = await read_names(lanes, settings.scope, await client.get_subscription(settings.subscription_id))
     async with open_database(settings) as database:
         job = RetentionJob(client, lanes, settings, database.fence.check, names.others)
-        await job.run_once(Retention(timedelta(), timedelta()))
+        await job.run_once(Retention(horizon.CLOCK_MARGIN, horizon.CLOCK_MARGIN))
     return True
 
 
