@@ -180,6 +180,18 @@ operations: Final = Table(
     Index("ix_operations_resource", "resource_id"),
     **OPTIONS,
 )
+kept_keys: Final = Table(
+    # What stays of an operation key when its task is removed; see `decide.kept_keys`.
+    table_name("kept_keys"),
+    metadata,
+    Column("key_digest", String(32, collation="ascii_bin"), primary_key=True),
+    Column("payload_digest", String(16, collation="ascii_bin"), nullable=False),
+    id_column("queue_id"),
+    id_column("task_id"),
+    Column("succeeded", Boolean, nullable=False),
+    time_column("submitted_at"),
+    **OPTIONS,
+)
 events: Final = Table(
     table_name("events"),
     metadata,

@@ -40,6 +40,7 @@ PLATFORM = (
     "events",
     "deliveries",
     "operations",
+    "kept_keys",
     "subscriptions",
     "subscription_gaps",
     "queue_removals",

@@ -1,4 +1,4 @@
-"""Add and fill the columns for closings and discards, and the table of gaps."""
+"""Add and fill the columns for closings and discards, and the tables of gaps and of kept keys."""
 
 from django.db import migrations
 
@@ -6,7 +6,7 @@ from receiver.django.embedded.tables import migrate
 
 
 class Migration(migrations.Migration):  # type: ignore[misc]  # - Django ships no types
-    """Reversing this migration keeps the columns and the table, which do no harm."""
+    """Reversing this migration keeps the columns and the tables, which do no harm."""
 
     atomic = False
     dependencies = (("receiver_embedded", "0004_orbit_0048"),)
