@@ -1,8 +1,6 @@
-"""Who may see the pages: everybody on this machine, or who has the token.
+"""Who may see the pages: whoever has the token.
 
-A page without a token is only served to requests for a loopback host. Otherwise, any web site could give its own name
-the address 127.0.0.1, and its scripts could read the page in the browser of somebody on this machine (DNS rebinding).
-A browser does not send the token to such a site.
+A loopback address needs one too. Any local program can reach it, and a proxy makes each visitor look like a local one.
 """
 
 from __future__ import annotations
@@ -10,12 +8,10 @@ from __future__ import annotations
 import base64
 import binascii
 import hmac
-import re
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.network.loopback import is_loopback
 from orbit.runtime.monitor import Page, plain
 from orbit.runtime.settings import Environment, SettingsError
 
@@ -27,41 +23,36 @@ if TYPE_CHECKING:
 TOKEN_LENGTH_MIN: Final = 16
 """Nobody can try out all texts of this length."""
 
-_PORT: Final = re.compile(r":[0-9]*\Z")
 _ASK: Final = {"WWW-Authenticate": 'Basic realm="The token is the password; any user name", charset="UTF-8"'}
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Where the pages are, and the token that they need, if any. With `has_buttons`, its holders may also act."""
+    """Where the pages are, and the token that they need. With `has_buttons`, its holders may also act."""
 
     address: Address
-    token: str | None = field(repr=False)
+    token: str = field(repr=False)
     has_buttons: bool = False
 
     def refusal(self, request: Request) -> Page | None:
         """Return the answer for somebody who may not see the pages, or None. No I/O."""
-        if self.token is not None:
-            has_token = hmac.compare_digest(_login(request).token, self.token.encode())
-            return None if has_token else plain(HTTPStatus.UNAUTHORIZED, _ASK)
-        host = _PORT.sub("", request.headers.get("host", "").lower())
-        if is_loopback(host.removeprefix("[").removesuffix("]")):
-            return None
-        text = "Open this page as http://localhost:PORT. For another name, set a token.\n"
-        return Page(HTTPStatus.MISDIRECTED_REQUEST, "text/plain; charset=utf-8", text.encode())
+        has_token = hmac.compare_digest(_login(request).token, self.token.encode())
+        return None if has_token else plain(HTTPStatus.UNAUTHORIZED, _ASK)
 
 
 def read_access(address: Address, variables: Mapping[str, str], name: str) -> Access:
     """Read the token from the variable `name`, or from the file in `name`_FILE.
 
-    Raises SettingsError if the token is too short, or missing although other machines can reach the address.
+    Raises SettingsError if the token is missing or too short.
     """
     token = Environment(variables).optional_secret(name)
-    if token is None and not is_loopback(address.host):
+    if token is None:
         raise SettingsError(
-            name, f"is not set, but other machines may reach {address}; set it or {name}_FILE, or use 127.0.0.1"
+            name,
+            f"is not set, but the page needs a password; set it or {name}_FILE to at least {TOKEN_LENGTH_MIN}"
+            " characters, such as the output of `openssl rand -hex 32`",
         )
-    if token is not None and len(token) < TOKEN_LENGTH_MIN:
+    if len(token) < TOKEN_LENGTH_MIN:
         raise SettingsError(name, f"must have at least {TOKEN_LENGTH_MIN} characters")
     return Access(address, token)
 

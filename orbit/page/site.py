@@ -108,7 +108,7 @@ class Site:
         """Answer those who have `access` inside this context. Yields the address with its port. Raises CannotListen.
 
         `limits_s` has the time limits of the paths that need longer than the server's usual one. `probes` are
-        answered without a token and for any host, because a load balancer asks by address. They must reveal nothing.
+        answered without a token, because a load balancer has none. They must reveal nothing.
         """
 
         async def guarded(request: Request) -> Page:

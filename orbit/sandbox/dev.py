@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import shlex
 import shutil
 import sys
@@ -15,6 +16,7 @@ import click
 
 from orbit.runtime.process.lifetime import INTERRUPTED
 from orbit.runtime.records import DETAILS_VARIABLE
+from orbit.runtime.settings import unless_blank
 from orbit.sandbox.app import check_source, create_tables, load_app, module_of, start, start_receiver
 from orbit.sandbox.data import Data, open_data
 from orbit.sandbox.errors import SandboxError
@@ -27,9 +29,11 @@ from orbit.terminal.examples import examples
 
 if TYPE_CHECKING:
     import subprocess
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
 _WORKER: Final = (sys.executable, "-m", "orbit.sandbox.sample_worker")
+_TASKS_TOKEN: Final = "ORBIT_PAGE_TOKEN"  # noqa: S105 - the name of a variable
+_RESULTS_TOKEN: Final = "RECEIVER_PAGE_TOKEN"  # noqa: S105 - the name of a variable
 _TRY: Final = """
 Orbit is running. Export the variables above in another terminal, and try:
 
@@ -83,9 +87,10 @@ For another terminal, `export -p | grep -E 'ORBIT_|RECEIVER_'` prints the variab
 def dev(*, file: Path | None, folder: Path | None = None, worker: bool, command: tuple[str, ...]) -> None:
     """Run a temporary Orbit with a sample worker until Ctrl-C.
 
-    When it is ready, it prints the variables of `orbit-sandbox run`, such as ORBIT_URL, as NAME=value lines. With
-    COMMAND, such as a shell, it runs that with these variables instead, and ends with its exit code. It uses the MySQL
-    server in ORBIT_SANDBOX_MYSQL_DSN, or starts one. At the end, all data is removed, unless there is --data.
+    When it is ready, it prints the variables of `orbit-sandbox run`, such as ORBIT_URL, as NAME=value lines, and
+    a password for the pages as RECEIVER_PAGE_TOKEN. With COMMAND, such as a shell, it runs that with these variables
+    instead, and ends with its exit code. It uses the MySQL server in ORBIT_SANDBOX_MYSQL_DSN, or starts one. At the
+    end, all data is removed, unless there is --data.
 
     The file of --app has an App, which restarts when a Python file changes. Or it has a WorkerRunner `runner`, which
     replaces the sample worker, and a handler `on_result` for the receiver. A text `schema` in it has the SQL that
@@ -105,10 +110,13 @@ def dev(*, file: Path | None, folder: Path | None = None, worker: bool, command:
             check_source(file)
         with ExitStack() as stack:
             data = None if folder is None else stack.enter_context(open_data(folder))
-            page = _address(data, "tasks_page_port")
-            sandbox = stack.enter_context(open_sandbox({**os.environ, "ORBIT_PAGE": page}, on_progress=_say, data=data))
+            page, password = _address(data, "tasks_page_port"), _page_password(data)
+            for_node = {"ORBIT_PAGE": page, **_unless_chosen(_TASKS_TOKEN, password)}
+            for_receivers = _unless_chosen(_RESULTS_TOKEN, password)
+            sandbox = stack.enter_context(open_sandbox(os.environ | for_node, on_progress=_say, data=data))
+            os.environ.update(for_receivers)
             started = _start(sandbox, module, stack, data, worker=worker)
-            variables, fate = sandbox.exports() | started.variables, "This removes all data."
+            variables, fate = sandbox.exports() | for_receivers | started.variables, "This removes all data."
             if data is not None:
                 data.write("env", "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items()))
                 fate = f"Your data stays, and `. {shlex.quote(str(data.path / 'env'))}` loads the variables."
@@ -118,9 +126,10 @@ def dev(*, file: Path | None, folder: Path | None = None, worker: bool, command:
                     click.echo(f"{name}={value}")
                 sys.stdout.flush()
             hint = _TRY_COMMAND if command else _TRY_APP if module else _TRY if worker else _TRY_WITHOUT_WORKER
-            click.echo(f"{hint.replace('$fate', fate)}\n\nYour tasks in a browser: http://{page}/", err=True)
+            click.echo(f"{hint.replace('$fate', fate)}\n", err=True)
+            _show_page("tasks", page, _TASKS_TOKEN, for_node)
             if started.page is not None:
-                click.echo(f"Your results in a browser: http://{started.page}/", err=True)
+                _show_page("results", started.page, _RESULTS_TOKEN, for_receivers)
             status = _run(command, sandbox, signals, lambda: sandbox.node.failure() or started.failure())
     except (SandboxError, OSError) as error:
         _say(str(error))
@@ -149,6 +158,26 @@ class _Started:
 
 def _address(data: Data | None, name: str) -> str:
     return f"127.0.0.1:{free_port() if data is None else data.port(name, free_port())}"
+
+
+def _page_password(data: Data | None) -> str:
+    """Make a password for the pages. With `data`, it stays, so that a browser does not ask again after each start."""
+    password = secrets.token_hex(16)
+    if data is None:
+        return password
+    data.keep(page_password=data.kept.get("page_password", password))
+    return data.kept["page_password"]
+
+
+def _unless_chosen(name: str, password: str) -> dict[str, str]:
+    """Return the variable with our password, or nothing if the user has set their own."""
+    is_chosen = unless_blank(os.environ, name) not in {"", password} or unless_blank(os.environ, f"{name}_FILE")
+    return {} if is_chosen else {name: password}
+
+
+def _show_page(what: str, address: str, name: str, provided: Mapping[str, str]) -> None:
+    password = provided.get(name, f"in {name}")
+    click.echo(f"Your {what} in a browser: http://{address}/ with any user name, and the password {password}", err=True)
 
 
 def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, data: Data | None, *, worker: bool) -> _Started:

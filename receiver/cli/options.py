@@ -43,7 +43,8 @@ def serving_options(command: F) -> F:
         type=AddressOption(),
         envvar="RECEIVER_PAGE",
         show_envvar=True,
-        help="Show the receiver's state in a browser at this address, such as 127.0.0.1:9480. Off by default.",
+        help="Show the receiver's state in a browser at this address, such as 127.0.0.1:9480. This needs a password in"
+        " RECEIVER_PAGE_TOKEN. Off by default.",
     )
     http = http_option(
         help="Answer requests for /metrics, /livez and /readyz at this address, such as 127.0.0.1:9464. Off by default."

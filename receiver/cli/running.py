@@ -27,7 +27,7 @@ _page_buttons_option: Final = click.option(
     is_flag=True,
     envvar="RECEIVER_PAGE_BUTTONS",
     show_envvar=True,
-    help="Let visitors of --page retry, cancel and resolve tasks. This needs a password in RECEIVER_PAGE_TOKEN.",
+    help="Let visitors of --page retry, cancel and resolve tasks.",
 )
 
 _NOT_NEEDED: Final = "leave it out, because it has no meaning without a broker"
@@ -126,8 +126,8 @@ def consume() -> None:
 
     After SIGTERM or SIGINT, it finishes its running transactions, within 10 s. A second signal stops it at once.
 
-    --page serves the dashboard, where you can find and read a failed result, and with --page-buttons retry it. Buttons,
-    or an address that other machines can reach, need a token in RECEIVER_PAGE_TOKEN. It is the password in the browser.
+    --page serves the dashboard, where you can find and read a failed result, and with --page-buttons retry it. It needs
+    a password in RECEIVER_PAGE_TOKEN.
     """
 
 
@@ -238,8 +238,7 @@ def dashboard() -> None:
     It has the settings of `receiver consume`, but takes no results, and does not import your handler. It starts and
     keeps running during an outage of MySQL or Orbit. A running receiver carries out the retries that you request.
 
-    Buttons, or an address that other machines can reach, need a token in RECEIVER_PAGE_TOKEN. It is the password in the
-    browser. A load balancer can probe /livez, which needs no token.
+    It needs a password in RECEIVER_PAGE_TOKEN. A load balancer can probe /livez without it.
     """
 
 

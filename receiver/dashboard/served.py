@@ -25,7 +25,7 @@ SENDING_S: Final = 0.5
 CHANGE_LIMITS_S: Final = {f"/{path}": site.REQUEST_TIMEOUT_S + SENDING_S for path in site.CHANGING_PATHS}
 """The server's limits for the buttons. A cut leaves a change half done, so they get as long as in a web process."""
 
-_NO_BUTTONS: Final = "For buttons, add --page-buttons, and a password in RECEIVER_PAGE_TOKEN."
+_NO_BUTTONS: Final = "For buttons, add --page-buttons."
 
 
 def view_timeout_s(request: PageRequest) -> float:
@@ -37,7 +37,7 @@ def as_view(make_page: Callable[[PageRequest], Awaitable[Page]], access: Access,
     """Return a view for the server, which passes on all requests except the forms of other sites."""
 
     async def view(request: Request) -> Page:
-        guard = FormGuard(request.headers.get("cookie", ""), access.token or "")
+        guard = FormGuard(request.headers.get("cookie", ""), access.token)
         if request.form is not None and not guard.admits(request.form, request.headers):
             return Page(HTTPStatus.FORBIDDEN, "text/plain; charset=utf-8", f"{FOREIGN_FORM}\n".encode())
         page_request = PageRequest(

@@ -19,6 +19,7 @@ from tests.compat.releases import (
     for_data,
     since,
 )
+from tests.support.page_login import AUTH, PASSWORD
 
 # For each result: the first release that can leave it, and its state in the quarantine.
 RESULTS = {
@@ -47,9 +48,10 @@ def entries(shop):
 
 
 def pages(shop):
-    with TODAY.start(shop.environ, "receiver", "dashboard", "--page=127.0.0.1:0", with_errors=True) as dashboard:
+    environ = shop.environ | {"RECEIVER_PAGE_TOKEN": PASSWORD}
+    with TODAY.start(environ, "receiver", "dashboard", "--page=127.0.0.1:0", with_errors=True) as dashboard:
         url = next(found[0] for line in dashboard.stdout if (found := re.search(r"http://127.0.0.1:\d+", line)))
-        with httpx.Client(base_url=url, timeout=60) as http:
+        with httpx.Client(base_url=url, auth=AUTH, timeout=60) as http:
             return {name: http.get(f"/task?id={task}").raise_for_status().text for name, task in shop.tasks.items()}
 
 

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.support.checkout import ROOT
+from tests.support.page_login import LOGIN
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -105,6 +106,7 @@ async def chromium() -> AsyncIterator[Browser]:
 async def watched(browser: Browser, **options: Any) -> AsyncIterator[Watched]:
     """Open an empty page. At the end, fail if a page wrote to the console or asked another host."""
     options.setdefault("viewport", {"width": 1000, "height": 700})
+    options.setdefault("http_credentials", LOGIN)
     context = await browser.new_context(**options)
     page = await context.new_page()
     found = Watched(page)

@@ -139,8 +139,7 @@ def serve(
     file with the DSN. The database must have the schema of this version (orbit-admin migrate). The node does not
     encrypt connections: listen on a loopback address, and use a proxy with TLS in front of it.
 
-    The page shows the tasks of all applications. With an address that other machines can reach, it needs a token in
-    ORBIT_PAGE_TOKEN. It is the password in the browser.
+    The page shows the tasks of all applications, and needs a password in ORBIT_PAGE_TOKEN.
     """
     dsn = database()
     served = None if page is None else _page(page, dsn)
@@ -161,7 +160,7 @@ def serve(
 
 
 def _page(address: Address, dsn: DSN) -> ServePage:
-    """Return what serves the page. Ends the command with 2 if it may not be served there."""
+    """Return what serves the page. Ends the command with 2 without a password."""
     try:
         return partial(views.page, read_access(address, os.environ, "ORBIT_PAGE_TOKEN"), dsn)
     except SettingsError as error:

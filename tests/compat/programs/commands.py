@@ -28,7 +28,8 @@ PROBES = (
     "GET /readyz HTTP/1.0\r\n\r\n",
     "GET /metrics HTTP/1.0\r\n\r\n",
 )
-PAGE = "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"
+PASSWORD = "only-for-this-program"
+PAGE = f"GET / HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {PASSWORD}\r\n\r\n"
 LIVEZ = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 key = sdk.new_worker_message_id
@@ -220,7 +221,8 @@ def closing(sh):
 
 def dashboard(sh):
     sh("receiver dashboard --page 127.0.0.1:0 --page-buttons # without a token")
-    running = sh.start("receiver dashboard --page 127.0.0.1:0", RECEIVER_HANDLER="is.not:imported")
+    variables = {"RECEIVER_HANDLER": "is.not:imported", "RECEIVER_PAGE_TOKEN": PASSWORD}
+    running = sh.start("receiver dashboard --page 127.0.0.1:0", **variables)
     probe("receiver dashboard", running.says(r"url\W+http://127\.0\.0\.1:(\d+)\D"), [PAGE, LIVEZ])
     assert {f"receiver dashboard: {request}" for request in (PAGE, LIVEZ)} <= set(accepted)
     running.stop()

@@ -21,6 +21,7 @@ from tests.support.database.admin import named_rows as sql
 from tests.support.database.dump import dump, events_in, restore
 from tests.support.database.lanes import PATIENT
 from tests.support.database.servers import new_receiver
+from tests.support.page_login import AUTH
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.process import (
@@ -45,7 +46,7 @@ async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(rece
     async with quick_consumer(variables, "--http", "127.0.0.1:0", "--page", "127.0.0.1:0") as process:
         await process.logged(message("events missing"))
         (monitoring,), (page,) = await process.logged(message("monitoring")), await process.logged(message("page"))
-        async with httpx.AsyncClient(trust_env=False, timeout=30) as http:
+        async with httpx.AsyncClient(auth=AUTH, trust_env=False, timeout=30) as http:
             assert "receiver_missing_events 3" in (await http.get(f"http://{monitoring['address']}/metrics")).text
             assert "replay --missing" in (await http.get(page["url"])).text
         (verified,) = await ran("verify --platform --json", variables=variables)
@@ -80,7 +81,7 @@ async def test_a_loss_that_no_replay_can_repair_is_in_the_metric_of_the_alert(
         await Retention(pool, 60).run_once()
     async with (
         quick_consumer(variables, "--http", "127.0.0.1:0") as process,
-        httpx.AsyncClient(trust_env=False) as http,
+        httpx.AsyncClient(auth=AUTH, trust_env=False) as http,
     ):
         await process.logged(message("events lost for good"))
         (monitoring,) = await process.logged(message("monitoring"))

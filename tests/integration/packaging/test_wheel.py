@@ -22,6 +22,7 @@ from packaging.utils import canonicalize_name
 
 from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
+from tests.support.page_login import PASSWORD
 from tests.support.processes.sandbox_shell import shell_of
 from tests.support.processes.waiting import wait_until
 from tests.support.wheel import build_wheel
@@ -218,6 +219,7 @@ def test_only_the_page_of_a_receiver_needs_the_extra_web(wheel: Wheel) -> None:
         "ORBIT_QUEUE_ID": "0" * 32,
         "ORBIT_SUBSCRIPTION_ID": "0" * 32,
         "ORBIT_RECEIVER_DSN": "mysql://u:p@127.0.0.1:1/none",
+        "RECEIVER_PAGE_TOKEN": PASSWORD,
     }
     done = wheel.start("receiver", "consume", "--page", "127.0.0.1:0", extra="receiver", **variables)
     assert (done.returncode, done.stderr) == (2, "error: --page needs jinja2; install result-inbox[web]\n")
@@ -269,9 +271,10 @@ def test_the_trial_of_a_separate_orbit_brings_a_lost_result_back(wheel: Wheel, r
             printed_by(step)
         wait_until(lambda: "event applied" in runs.stderr(), "the result")
         assert printed_by(select)[1:] == ["order-1\tPAID"]
-        tasks, results = re.findall(r"in a browser: (\S+)", runs.stderr())
-        for page in (tasks, results):
-            assert "shop.charge" in httpx.get(f"{page}find?id=order-1", trust_env=False, follow_redirects=True).text
+        tasks, results = re.findall(r"in a browser: (\S+) .* password (\S+)", runs.stderr())
+        for page, password in (tasks, results):
+            found = httpx.get(f"{page}find?id=order-1", auth=("me", password), trust_env=False, follow_redirects=True)
+            assert "shop.charge" in found.text
 
         lose, replay, look = restore.splitlines()
         printed_by(lose)

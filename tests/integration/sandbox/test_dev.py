@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 
+from tests.support.page_login import AUTH, PASSWORD
 from tests.support.processes.orbit_dev import ORBIT, Dev
 from tests.support.processes.sandbox_runs import line, rest
 from tests.support.processes.waiting import SANDBOX_START_S, wait_until
@@ -39,8 +40,9 @@ def test_one_command_shows_a_success_a_retry_a_cancellation_and_a_review(runs: R
     dev.orbit("task", "resolve", crashed, "--outcome", "cancelled", "--evidence", "looked")
     assert dev.orbit("task", "list") == []
     assert dev.orbit("queue", "pause")[0]["paused"] is True
-    (url,) = re.findall(r"in a browser: (\S+)", runs.stderr())
-    page = httpx.get(f"{url}find?id={flaky}", trust_env=False).text
+    ((url, password),) = re.findall(r"in a browser: (\S+) .* password (\S+)", runs.stderr())
+    assert (httpx.get(url, trust_env=False).status_code, password) == (401, dev.environ["RECEIVER_PAGE_TOKEN"])
+    page = httpx.get(f"{url}find?id={flaky}", auth=("me", password), trust_env=False).text
     assert re.findall(r"attempt (\d)", page) == ["1", "2"]
 
     dev.process.send_signal(signal.SIGINT)
@@ -48,6 +50,15 @@ def test_one_command_shows_a_success_a_retry_a_cancellation_and_a_review(runs: R
     assert rest(dev.process) == (0, "")
     assert "worker_drained=true started=5 confirmed=5 running=0" in runs.stderr()
     runs.nothing_is_left()
+
+
+def test_a_password_that_the_user_has_chosen_stays(runs: Runs) -> None:
+    runs.environ["ORBIT_PAGE_TOKEN"] = PASSWORD
+    Dev(runs, "--no-worker")
+    wait_until(lambda: "in a browser" in runs.stderr(), "the hints")
+
+    (url,) = re.findall(r"in a browser: (\S+)", runs.stderr())
+    assert (httpx.get(url, auth=AUTH, trust_env=False).status_code, PASSWORD in runs.stderr()) == (200, False)
 
 
 def test_without_a_worker_tasks_wait(runs: Runs) -> None:

@@ -28,6 +28,7 @@ from orbit.server.run.bootstrap import bootstrap
 from orbit.server.run.serve import listener, server
 from orbit.server.wake import Wake
 from tests.support.checkout import ROOT
+from tests.support.page_login import PASSWORD
 from tests.support.processes.forked import python
 from tests.support.processes.reports import ProcessReport, report_on
 from tests.support.processes.waiting import until
@@ -283,7 +284,7 @@ class NodeProcess:
         listen = self.base_url.removeprefix("http://") or "127.0.0.1:0"
         arguments = ("serve", "--listen", listen, *self._options)
         environ = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
-        environ["ORBIT_MYSQL_DSN"] = self._dsn.render()
+        environ |= {"ORBIT_MYSQL_DSN": self._dsn.render(), "ORBIT_PAGE_TOKEN": PASSWORD}
         if self._program is None:
             self._process = await python("cmd/orbit", *arguments, env=environ)
         else:

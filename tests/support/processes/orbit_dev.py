@@ -24,7 +24,7 @@ class Dev:
 
     def __init__(self, runs: Runs, *options: str) -> None:
         self.process = runs.launch(*ORBIT, "dev", *options)
-        printed = dict(line(self.process).split("=", 1) for _ in range(5))
+        printed = dict(line(self.process).split("=", 1) for _ in range(6))
         assert printed.keys() >= {"ORBIT_URL", "ORBIT_CREDENTIALS_FILE", "ORBIT_MYSQL_DSN"}
         del printed["ORBIT_RECEIVER_DSN"], printed["ORBIT_RECEIVER_PRUNE_DSN"]
         self.environ = {"PATH": os.environ["PATH"], "PYTHONPATH": str(CHECKOUT), **printed}

@@ -21,19 +21,6 @@ def status(access: Access, **headers: str) -> int:
     return 200 if refusal is None else refusal.status
 
 
-@pytest.mark.parametrize("host", ["localhost:9480", "127.0.0.1:1", "localhost", "[::1]:9480", "LOCALHOST:9480"])
-def test_without_a_token_it_is_for_this_machine(host: str) -> None:
-    assert status(Access(HERE, None), host=host) == 200
-
-
-@pytest.mark.parametrize(
-    "host", ["evil.example", "evil.example:9480", "127.0.0.1.evil.example", "localhost, evil.example", "", "10.0.0.1"]
-)
-def test_a_web_site_that_takes_the_address_for_its_name_sees_nothing(host: str) -> None:
-    assert status(Access(HERE, None), host=host) == 421
-    assert status(Access(HERE, None)) == 421
-
-
 def test_a_token_is_the_password_in_a_browser_and_the_bearer_token_of_a_program() -> None:
     access = Access(HERE, TOKEN)
     basic = b64encode(f"anybody:{TOKEN}".encode()).decode()
@@ -50,11 +37,9 @@ def test_the_name_beside_the_token_is_the_user() -> None:
     assert (status(Access(HERE, TOKEN), **login), user_of(Request("/", {}, login))) == (200, "Zoë")
 
 
-def test_other_machines_need_a_token_that_nobody_can_guess() -> None:
-    everywhere = Address("0.0.0.0", 9480)
-    assert read_access(HERE, {}, "PAGE_TOKEN") == Access(HERE, None)
-    assert read_access(everywhere, {"PAGE_TOKEN": TOKEN}, "PAGE_TOKEN").token == TOKEN
-    with pytest.raises(SettingsError, match=r"^PAGE_TOKEN: is not set, but other machines may reach 0\.0\.0\.0:9480"):
-        read_access(everywhere, {}, "PAGE_TOKEN")
+def test_a_page_needs_a_token_that_nobody_can_guess() -> None:
+    assert read_access(HERE, {"PAGE_TOKEN": TOKEN}, "PAGE_TOKEN") == Access(HERE, TOKEN)
+    with pytest.raises(SettingsError, match=r"^PAGE_TOKEN: is not set"):
+        read_access(HERE, {}, "PAGE_TOKEN")
     with pytest.raises(SettingsError, match=r"^PAGE_TOKEN: must have at least 16 characters$"):
         read_access(HERE, {"PAGE_TOKEN": "short"}, "PAGE_TOKEN")

@@ -12,6 +12,7 @@ from orbit.page.access import Access
 from orbit.page.site import Content, Site
 from orbit.runtime.monitor import Address, Request
 from tests.support.checkout import ROOT
+from tests.support.page_login import AUTH, PASSWORD
 
 pytestmark = pytest.mark.lowest
 
@@ -38,10 +39,10 @@ async def test_a_browser_may_load_nothing_from_other_hosts() -> None:
 
 
 async def test_every_path_is_refused_to_somebody_without_access() -> None:
-    async with a_site().served(Access(Address("127.0.0.1", 0), None)) as bound, httpx.AsyncClient() as client:
+    async with a_site().served(Access(Address("127.0.0.1", 0), PASSWORD)) as bound, httpx.AsyncClient() as client:
         for path, status in (("/", 200), ("/page.css", 200), ("/other", 404)):
-            assert (await client.get(f"http://{bound}{path}")).status_code == status
-            assert (await client.get(f"http://{bound}{path}", headers={"Host": "evil.example"})).status_code == 421
+            assert (await client.get(f"http://{bound}{path}", auth=AUTH)).status_code == status
+            assert (await client.get(f"http://{bound}{path}")).status_code == 401
 
 
 async def test_pages_pause_when_their_burst_is_spent(monkeypatch: pytest.MonkeyPatch) -> None:

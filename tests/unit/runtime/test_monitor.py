@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit.page.access import Access
 from orbit.runtime import monitor
 from orbit.runtime.address import Address, parse_address
 from orbit.runtime.monitor import CannotListen, Page, alive, answering, health, monitoring
@@ -86,16 +85,12 @@ async def test_a_probe_without_a_host_needs_http_1_0(probe, status):
     [
         ("Host: localhost:80\r\n", 200),
         ("Host:\r\n localhost\r\n", 200),
-        ("", 421),
-        ("Host: other.example\r\n", 421),
+        ("", 200),
         ("Host: localhost\r\nHost: other.example\r\n", 400),
     ],
 )
-async def test_a_page_without_a_token_still_needs_one_loopback_host(headers, status):
-    async def answer(request):
-        return Access(ANY, None).refusal(request) or await alive()
-
-    async with answering(ANY, answer) as address:
+async def test_a_request_has_at_most_one_host(headers, status):
+    async with answering(ANY, lambda _: alive()) as address:
         assert (await ask(address, f"GET / HTTP/1.0\r\n{headers}\r\n")).startswith(f"HTTP/1.1 {status} ".encode())
 
 

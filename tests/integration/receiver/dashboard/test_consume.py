@@ -140,10 +140,3 @@ async def test_screenshot(failing, chromium):
         await browser.keep("failed-result")
         await browser.page.set_viewport_size({"width": 320, "height": 700})
         assert await browser.overflow() == 0
-
-
-async def test_buttons_without_a_password_stop_it(variables):
-    with_buttons = variables | {"RECEIVER_PAGE_BUTTONS": "1"}
-    async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=with_buttons) as process:
-        code, _ = await process.ended()
-    assert code == 2

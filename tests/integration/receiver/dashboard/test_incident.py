@@ -267,6 +267,7 @@ async def test_it_consumes_nothing_and_needs_its_password(shop):
         assert await visitor.process.ended() == (0, "")
     assert [row["epoch"] for row in (await shop.deliveries()).values()] == [0]
     without_token = {name: value for name, value in shop.narrow.items() if "CREDENTIALS" not in name}
+    without_token["RECEIVER_PAGE_TOKEN"] = LOGIN["password"]
     assert (await shop.run("dashboard --page 127.0.0.1:0", without_token)).code == 2
 
 

@@ -18,6 +18,7 @@ from tests.integration.receiver.dashboard.test_results import Scene
 from tests.integration.server.web.pages.test_views import served
 from tests.support.contract.pages import Page
 from tests.support.database.admin import named_rows
+from tests.support.page_login import AUTH
 from tests.support.processes.shell import Shell
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.process import ReceiverProcess, outcome, receiver_variables, subscribe
@@ -85,7 +86,7 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
     assert (old.objects[0]["error_code"], absent.code) == (code, 1)
 
     async def search(url, why=code):
-        async with httpx.AsyncClient(base_url=url) as http:
+        async with httpx.AsyncClient(auth=AUTH, base_url=url) as http:
             found, task = [(await http.get("/find", params={"id": one})).text for one in (KEY, first)]
             assert (await http.get("/find", params={"id": KEY.lower()})).status_code == 404
         assert all(part in found for part in (first, second, "order.pay", why)), found

@@ -45,6 +45,7 @@ from receiver.dashboard.snapshots import MAX_EVENTS_SHOWN
 from receiver.dashboard.worker import serve_pages as serve
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
+from tests.support.page_login import AUTH, PASSWORD
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
@@ -53,7 +54,6 @@ from tests.support.receiver.fixtures.process import (
     message,
     outcome,
     subscribe,
-    variables_without_orbit,
 )
 from tests.support.wire.events import QUEUE, an_event
 
@@ -89,7 +89,7 @@ class Scene:
         self.consumer = SimpleNamespace(connected=True, counts=ConsumerCounts())
 
     @asynccontextmanager
-    async def served(self, token: str | None = None) -> AsyncIterator[str]:
+    async def served(self, token: str = PASSWORD) -> AsyncIterator[str]:
         """Serve the page. Yields its URL."""
         async with AsyncExitStack() as stack:
             client = await stack.enter_async_context(OrbitClient(self.settings.url, self.settings.credentials))
@@ -283,7 +283,7 @@ async def test_an_outage_is_explained_and_the_rest_is_still_there(scene: Scene, 
 async def test_a_search_finds_stored_rows_without_orbit(scene: Scene) -> None:
     await scene.refuse(99, FAILURE)
     scene.settings = replace(scene.settings, url="http://127.0.0.1:1")
-    async with scene.served() as url, httpx.AsyncClient(base_url=url, timeout=30) as client:
+    async with scene.served() as url, httpx.AsyncClient(auth=AUTH, base_url=url, timeout=30) as client:
         assert "Personal Data" in (await client.get(f"find?id={likely_id(0)}&documents=on")).raise_for_status().text
         assert FAILURE in (await client.get("find?id=order-4711")).raise_for_status().text
         assert (await client.get("find?id=unknown")).status_code == 503
@@ -346,7 +346,7 @@ async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str]
     async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("page"))
         await process.logged(outcome("applied"))
-        async with httpx.AsyncClient(base_url=line["url"]) as client:
+        async with httpx.AsyncClient(auth=AUTH, base_url=line["url"]) as client:
             overview, results, found = [await client.get(path) for path in ("", "results", f"find?id={task_id}")]
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
@@ -356,7 +356,7 @@ async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str]
 
 
 async def test_a_recent_failure_is_on_the_overview(scene: Scene) -> None:
-    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+    async with scene.served() as url, httpx.AsyncClient(auth=AUTH, base_url=url) as client:
         assert "Everything works" in (await client.get("")).text
         scene.tally.count(Outcome.HANDLER_FAILED, 2)
         overview = (await client.get("")).text
@@ -372,7 +372,7 @@ async def test_the_search_finds_failed_results_in_the_quarantine_and_in_orbit(
     expire = "UPDATE deliveries SET state = 'EXPIRED', cause = %s WHERE subscription_id = %s"
     await named_rows(platform_dsn, expire, BAD, scene.settings.subscription_id)
     (row,) = await deliveries(platform_dsn, scene.settings.subscription_id)
-    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+    async with scene.served() as url, httpx.AsyncClient(auth=AUTH, base_url=url) as client:
         for wanted in ("order-4711", likely_id(199)):
             found = (await client.get(f"find?id={wanted}")).text
             assert (FAILURE in found, likely_id(299) in found) == (True, True)
@@ -384,7 +384,7 @@ async def test_the_search_finds_failed_results_in_the_quarantine_and_in_orbit(
 async def test_tasks_that_are_not_submitted_are_problems_and_can_be_found(scene: Scene, application) -> None:
     await application.commit("refused", "waiting")
     await application.sql("UPDATE receiver_outbox SET state = operation_key, reason = %s", BAD)
-    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+    async with scene.served() as url, httpx.AsyncClient(auth=AUTH, base_url=url) as client:
         overview, found = (await client.get("")).text, (await client.get("find?id=refused")).text
         assert "1 waiting, 1 refused" in (await client.get("results")).text
     assert "verdict problem" in overview
@@ -394,7 +394,7 @@ async def test_tasks_that_are_not_submitted_are_problems_and_can_be_found(scene:
 
 async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: ReceiverDatabase) -> None:
     await receiver.sql("UPDATE receiver_inbox SET event_id = %s WHERE event_id = %s", likely_id(700), likely_id(3))
-    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+    async with scene.served() as url, httpx.AsyncClient(auth=AUTH, base_url=url) as client:
         found = (await client.get(f"find?id={likely_id(700)}")).text
     assert f"Its text has another id:</b> <code>{likely_id(3)}</code>" in found
     assert "Its text is the one that arrived" not in found
@@ -405,7 +405,7 @@ async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
     scene: Scene, receiver: ReceiverDatabase, length: int
 ) -> None:
     await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, %s) WHERE event_id = %s", length, likely_id(59))
-    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+    async with scene.served() as url, httpx.AsyncClient(auth=AUTH, base_url=url) as client:
         for path in ("results", f"events?at=2999-01-01T00:00:00Z&id={likely_id(0)}", f"find?id={likely_id(-59)}"):
             assert "unreadable" in (await client.get(path)).raise_for_status().text, path
         assert "cut off" in (await client.get(f"find?id={likely_id(59)}&documents=on")).text
@@ -434,7 +434,7 @@ async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(
     event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, key="k", labels={"file": text})
     await UncheckedStore(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
     await scene.refuse(99, text)
-    async with scene.served() as url, httpx.AsyncClient(base_url=url, trust_env=False) as client:
+    async with scene.served() as url, httpx.AsyncClient(auth=AUTH, base_url=url, trust_env=False) as client:
         paths = (
             f"find?id={likely_id(70)}&documents=on",
             f"find?id={likely_id(71)}",
@@ -461,17 +461,10 @@ async def test_a_period_that_was_counted_early_is_counted_again(
     monkeypatch.setattr(Queries, "tables", at_next_visit)
     for name in ("RECOUNT_S", "DATABASE_EVERY_S"):
         monkeypatch.setattr(f"receiver.dashboard.snapshots.{name}", 0)
-    async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
+    async with scene.served() as url, httpx.AsyncClient(auth=AUTH, base_url=url) as client:
         for count in (7, 60):
             await receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)
             assert f"<title>10:00: {count} stored" in (await client.get("results")).text
-
-
-async def test_other_machines_need_a_token() -> None:
-    variables = variables_without_orbit(NOWHERE) | {"ORBIT_SUBSCRIPTION_ID": "0" * 32}
-    async with ReceiverProcess("consume", "--page", "0.0.0.0:0", variables=variables) as process:
-        assert await process.ended() == (2, "")
-    assert "RECEIVER_PAGE_TOKEN: is not set, but other machines may reach 0.0.0.0:0" in process.noise[-1]
 
 
 @pytest.mark.parametrize("statement", [OLDER, COUNT_IN_PERIOD], ids=["list", "count"])

@@ -8,8 +8,9 @@ import pytest
 from orbit.server.services.access import Permission
 from receiver.core.setup.install import init
 from receiver.tracking.state import DisplayState
-from tests.integration.receiver.embedded.test_page import ANY_PORT, PASSWORD, visitor
+from tests.integration.receiver.embedded.test_page import ANY_PORT, visitor
 from tests.support.browser import watched
+from tests.support.page_login import PASSWORD
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps import gated_jobs
@@ -29,11 +30,6 @@ def shown(answer):
 
 async def test_buttons_need_their_option_the_token_and_a_form_of_the_page(desk):
     await desk.send(letter=mail.s("ann"))
-    async with ReceiverProcess("work", APP, "--page", ANY_PORT, "--page-buttons", variables=desk.variables) as refused:
-        assert (await refused.ended())[0] == 2
-    assert all(word in refused.noise[-1] for word in ("--page-buttons", "RECEIVER_PAGE_TOKEN"))
-
-    desk.variables["RECEIVER_PAGE_TOKEN"] = PASSWORD
     options, login = ("-Q", "celery", "--page", ANY_PORT), ("Zoë", PASSWORD)
     async with (
         desk.working(*options) as plain,

@@ -11,6 +11,7 @@ import pytest
 from receiver.core.setup.install import init
 from tests.integration.receiver.django.test_site import SITE, dsn, site, variables  # noqa: F401
 from tests.support.database.admin import named_rows
+from tests.support.page_login import AUTH
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
@@ -192,7 +193,7 @@ async def test_page_status_doctor_and_log_suggest_commands_that_work(variables, 
     async with manage("receiver", "consume", "--page", "127.0.0.1:0", variables=variables) as process:
         (served,) = await process.logged(message("page"))
         await process.logged(outcome("handler_failed"))
-        async with httpx.AsyncClient(trust_env=False) as client:
+        async with httpx.AsyncClient(auth=AUTH, trust_env=False) as client:
 
             async def page():
                 return (await client.get(served["url"] + "machinery")).text

@@ -7,6 +7,7 @@ import httpx
 import pytest
 
 from orbit.sandbox.mysql.ports import free_port
+from tests.support.page_login import AUTH
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps import jobs
 
@@ -43,7 +44,7 @@ async def test_four_connections_are_enough_for_the_receiver_the_node_and_the_pag
         return await embedded.notes()
 
     async def look():
-        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", timeout=60) as client:
+        async with httpx.AsyncClient(auth=AUTH, base_url=f"http://127.0.0.1:{port}", timeout=60) as client:
             return {(await client.get(path)).status_code for path in ("/", "/list", "/results", "/tasks/orbit") * 2}
 
     options = ("--concurrency", "2", "--page", f"127.0.0.1:{port}")

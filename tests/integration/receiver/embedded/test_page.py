@@ -21,6 +21,7 @@ from tests.integration.receiver.django.test_site import PYTHON, SITE, SiteProces
 from tests.integration.receiver.embedded.test_django_app import manage, site  # noqa: F401 - a fixture
 from tests.integration.receiver.embedded.test_node import charged
 from tests.support.browser import watched
+from tests.support.page_login import AUTH
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps import jobs
@@ -31,7 +32,6 @@ from tests.support.receiver.fixtures.process import ReceiverProcess, message
 pytestmark = pytest.mark.long
 
 ANY_PORT = "127.0.0.1:0"
-PASSWORD = "a password of some length"
 PATHS = ("/", "/find?id=paid", "/tasks/", "/tasks/find?id=paid", "/list", "/results", "/tasks/orbit")
 VERDICT = re.compile(r"Everything works|No problem is known|\d problem|(good|bad)\.svg")
 SEND = f"""
@@ -43,9 +43,11 @@ receipt.delay('too long' * 100)
 
 
 @asynccontextmanager
-async def visitor(worker, **options):
+async def visitor(worker, auth=AUTH, **options):
     (line,) = await worker.logged(message("page"))
-    async with httpx.AsyncClient(base_url=line["url"], follow_redirects=True, timeout=30, **options) as client:
+    async with httpx.AsyncClient(
+        base_url=line["url"], auth=auth, follow_redirects=True, timeout=30, **options
+    ) as client:
         yield client
 
 
@@ -128,10 +130,7 @@ async def test_receiver_consume_has_the_same_pages(embedded):
 async def test_every_path_has_the_rules_of_access_of_the_receiver(embedded):
     async with embedded.working("--page", ANY_PORT) as worker:
         await charged(embedded, "paid")
-        async with visitor(worker, headers={"Host": "shop.example"}) as client:
-            assert {(await client.get(path)).status_code for path in PATHS} == {421}
-    async with embedded.working("--page", ANY_PORT, RECEIVER_PAGE_TOKEN=PASSWORD) as worker:
-        for auth, status in ((None, 401), (("me", "wrong"), 401), (("me", PASSWORD), 200)):
+        for auth, status in ((None, 401), (("me", "wrong"), 401), (AUTH, 200)):
             async with visitor(worker, auth=auth) as client:
                 assert {(await client.get(path)).status_code for path in PATHS} == {status}
 

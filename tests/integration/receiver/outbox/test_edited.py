@@ -6,6 +6,7 @@ import httpx
 import pytest
 
 from tests.support.database import admin
+from tests.support.page_login import AUTH
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.outbox_application import Application
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
@@ -145,7 +146,7 @@ async def test_the_page_and_the_metrics_show_edited_rows(edited):
     addresses = ("--http=127.0.0.1:0", "--page=127.0.0.1:0")
     async with ReceiverProcess("consume", *addresses, variables=edited.variables) as running:
         (metrics,), (page,) = [await running.logged(message(text)) for text in ("monitoring", "page")]
-        async with httpx.AsyncClient(timeout=30) as http:
+        async with httpx.AsyncClient(auth=AUTH, timeout=30) as http:
             assert "receiver_outbox_tasks{" in (await http.get(f"http://{metrics['address']}/metrics")).text
             for path in ("results", "find?id=waiting-0000-00-00", "find?id=texts"):
                 assert "In the outbox" in (await http.get(page["url"] + path)).text

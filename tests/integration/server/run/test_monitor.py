@@ -19,6 +19,7 @@ from orbit.server.run.monitor import Monitor
 from orbit.server.run.sweep import Sweeper
 from orbit.server.wake import Wake
 from tests.support.database.admin import named_rows
+from tests.support.page_login import AUTH
 from tests.support.platform.nodes import Api, NodeProcess, refusing_database
 from tests.support.processes.scraped import Scraped, documented
 from tests.support.processes.waiting import eventually, until
@@ -52,7 +53,7 @@ async def test_a_scrape_shows_requests_of_the_node_and_what_waits_in_the_queues(
                     return Scraped((await client.get(f"http://{address}/metrics")).text)
 
                 metrics = await eventually(scrape, lambda one: one["orbit_sweeper_last_pass_timestamp_seconds"] > 0)
-                assert queue in (await client.get(url)).text
+                assert queue in (await client.get(url, auth=AUTH)).text
         await node.stop()
     assert metrics["orbit_tasks", queue, "WAITING"] == 1
     assert metrics["orbit_tasks", queue, "NEEDS_REVIEW"] == metrics["orbit_tasks_to_review", queue] == 0

@@ -14,6 +14,7 @@ from receiver.cli.commands.status import collect_status, query_running_receiver
 from receiver.core.observe.unanswered import Unanswered
 from receiver.core.settings import load_consume_settings
 from tests.support.database.admin import named_rows
+from tests.support.page_login import AUTH
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, retry
 from tests.support.receiver.fixtures.commands import Commands
@@ -154,7 +155,7 @@ async def test_open_reviews_are_counted_and_are_no_problem(
     assert answer.said == ["tasks that need review: 2; see: receiver tasks"]
     async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("page"))
-        async with httpx.AsyncClient(trust_env=False, timeout=30) as browser:
+        async with httpx.AsyncClient(auth=AUTH, trust_env=False, timeout=30) as browser:
             assert "2; see: orbit task list" in (await browser.get(line["url"] + "results")).text
 
 

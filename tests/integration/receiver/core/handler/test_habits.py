@@ -27,6 +27,7 @@ from receiver import Receiver, Router
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.mistakes import MistakeKind, Mistakes
 from receiver.core.inbox.outcome import HandlerFailed
+from tests.support.page_login import AUTH
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import Note, add, apply, apply_together, event_of, notes
@@ -452,7 +453,7 @@ async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed
     async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
         ((logged,), (page,)) = [await process.logged(message(one)) for one in ("handler mistake", "page")]
         await eventually(lambda: receiver.sql("SELECT 1 FROM receiver_state WHERE name LIKE 'mistake%%'"), bool)
-        assert logged["reason"] in (await api.http.get(page["url"])).text
+        assert logged["reason"] in (await api.http.get(page["url"], auth=AUTH)).text
         process.send(signal.SIGTERM)
         await process.ended()
     assert f"{shop_handler.__file__}:" in logged["reason"]

@@ -17,6 +17,7 @@ from orbit.server.web.pages import figures
 from tests.integration.server.web.pages.test_views import served
 from tests.support.browser import watched
 from tests.support.database.admin import sql
+from tests.support.page_login import AUTH
 from tests.support.platform.history import add_ended
 
 pytestmark = pytest.mark.oceanbase
@@ -44,7 +45,7 @@ async def retry(api, task_id):
 
 
 async def page_of(node, dsn, path=""):
-    async with served(node, dsn) as url, httpx.AsyncClient(trust_env=False) as http:
+    async with served(node, dsn) as url, httpx.AsyncClient(auth=AUTH, trust_env=False) as http:
         return (await http.get(f"{url}/{path}")).raise_for_status().text
 
 

@@ -26,6 +26,7 @@ from orbit.server.web.pages import views
 from orbit.server.web.pages.views import page as serve
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
+from tests.support.page_login import AUTH, PASSWORD
 from tests.support.platform.history import RAISED, add_ended
 from tests.support.platform.nodes import Api, fresh_credentials, refusing_database
 from tests.support.receiver.fixtures.process import cancelled_task, subscribe
@@ -53,7 +54,7 @@ def _time_to_plan(monkeypatch):
 async def served(node: Node, dsn: DSN) -> AsyncIterator[str]:
     """Serve the page of a node. Yields its URL."""
     monitor = Monitor(node.platform, node.app.state.sweeper)
-    async with serve(Access(Address("127.0.0.1", 0), None), dsn, node.platform, monitor.depths) as bound:
+    async with serve(Access(Address("127.0.0.1", 0), PASSWORD), dsn, node.platform, monitor.depths) as bound:
         yield f"http://{bound}"
     await monitor.close()
 
@@ -232,7 +233,7 @@ async def test_the_tasks_of_a_queue_are_listed_page_by_page(
         platform_dsn, "UPDATE tasks SET updated_at = %s WHERE queue_id = %s LIMIT 4", "2026-01-31", api.queue_id
     )
     found: list[str] = []
-    async with served(node, platform_dsn) as url, httpx.AsyncClient(base_url=url) as client:
+    async with served(node, platform_dsn) as url, httpx.AsyncClient(auth=AUTH, base_url=url) as client:
         link = f"find?id={api.queue_id}"
         while link:
             page = (await client.get(link)).raise_for_status().text
@@ -268,7 +269,7 @@ async def test_an_outage_of_the_database_is_explained(node: Node, chromium: Brow
         pool = LanePool(nowhere, 1, name="test")
         platform = replace(node.platform, pool=pool)
         monitor = Monitor(platform, node.app.state.sweeper)
-        access = Access(Address("127.0.0.1", 0), None)
+        access = Access(Address("127.0.0.1", 0), PASSWORD)
         async with serve(access, nowhere, platform, monitor.depths) as bound, watched(chromium) as browser:
             for path in ("", f"find?id={new_id()}"):
                 await browser.open(f"http://{bound}/{path}")
@@ -307,7 +308,7 @@ async def test_controls_of_direction_reverse_nothing(
     payload = {"name": f"שלום{BIDI}", "next": "member"}
     task_id = (await api.submit(payload=payload, labels={"file": f"{BIDI}fdp.exe"})).json()["task"]["task_id"]
     async with served(node, platform_dsn) as url, watched(chromium) as browser:
-        await browser.open(f"{url}/find?id={task_id}&text=1")
+        await browser.open(f"{url}/find?id={task_id}&text=1", auth=AUTH)
         assert await browser.reversed_words() == []
         text = await browser.text()
         assert "fdp.exe" in text
@@ -320,7 +321,7 @@ async def test_control_characters_are_shown_as_text(node: Node, platform_dsn: DS
     text = "a\x00\x1b[2J\x7f\x85\u2028\u200b\r\n\tb"
     task_id = (await api.submit(payload={"text": text}, labels={"file": text})).json()["task"]["task_id"]
     async with served(node, platform_dsn) as url:
-        page = html.unescape((await api.http.get(f"{url}/find?id={task_id}&text=1")).text)
+        page = html.unescape((await api.http.get(f"{url}/find?id={task_id}&text=1", auth=AUTH)).text)
     assert page.replace("\n", "").isprintable()
     assert json.loads('"' + re.findall("Label file</dt><dd>(.*?)</dd>", page)[0] + '"') == text
     assert json.loads(re.findall("Payload</h3>.<pre[^>]*>(.*?)</pre>", page, re.DOTALL)[0]) == {"text": text}
@@ -339,7 +340,10 @@ async def test_waiting_failures_are_shown_as_such_with_their_cause_as_text(
         subscription_id,
     )
     event_id = (await api.http.get(f"/v1/subscriptions/{subscription_id}/failures")).json()["causes"][0]["event_id"]
-    async with served(node, platform_dsn) as url, httpx.AsyncClient(trust_env=False, follow_redirects=True) as http:
+    async with (
+        served(node, platform_dsn) as url,
+        httpx.AsyncClient(auth=AUTH, trust_env=False, follow_redirects=True) as http,
+    ):
         pages = [(await http.get(f"{url}/find", params={"id": one})).text for one in (subscription_id, event_id)]
     for text in pages:
         assert BAD not in text
@@ -353,10 +357,10 @@ async def test_a_closed_subscription_is_not_shown_as_paused(node: Node, api: Api
     subscription_id = await subscribe(api)
     await cancelled_task(api)
     await api.http.post(f"/v1/subscriptions/{subscription_id}/pause")
-    async with served(node, platform_dsn) as url, httpx.AsyncClient(follow_redirects=True) as http:
+    async with served(node, platform_dsn) as url, httpx.AsyncClient(auth=AUTH, follow_redirects=True) as http:
         paused = (await http.get(f"{url}/find?id={subscription_id}")).text
     await api.http.post(f"/v1/subscriptions/{subscription_id}/close", json={})
-    async with served(node, platform_dsn) as url, httpx.AsyncClient(follow_redirects=True) as http:
+    async with served(node, platform_dsn) as url, httpx.AsyncClient(auth=AUTH, follow_redirects=True) as http:
         overview, closed = [(await http.get(f"{url}/{path}")).text for path in ("", f"find?id={subscription_id}")]
 
     assert f"orbit sub close {subscription_id}" in paused
