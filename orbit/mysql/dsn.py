@@ -7,10 +7,10 @@ Reserved characters in the user name, password and database name are percent-enc
 hosts are the members of one replicated database. A connection uses the first one that answers and accepts writes.
 A host that begins with / is a Unix socket, as in the option `unix_socket`. `dsn_forms` has the other accepted forms.
 
-By default, TLS is off. `ssl_ca` alone means VERIFY_IDENTITY: the certificate and the host name are checked. The modes
-are those of the MySQL client (manual 6.3.1): DISABLED, REQUIRED (encrypted, but the server is not verified), VERIFY_CA
-(for certificates that MySQL generates, because they have no host name), and VERIFY_IDENTITY. PREFERRED is refused,
-because it can silently continue without encryption.
+The modes are those of the MySQL client (manual 6.3.1): DISABLED, PREFERRED (the default: TLS if a server beyond
+loopback offers it), REQUIRED (encrypted, but the server is not verified), VERIFY_CA (for certificates that MySQL
+generates, because they have no host name), and VERIFY_IDENTITY. `ssl_ca` alone means VERIFY_IDENTITY: the certificate
+and the host name are checked. `connection.tls` applies the mode.
 
 `ssl_cert` and `ssl_key` are the client's own certificate and its key, for accounts with REQUIRE X509. They have the
 names of the MySQL client's options, and turn TLS on like `ssl_ca`.
@@ -58,9 +58,14 @@ class InvalidDSN(ValueError):
 
 class SSLMode(StrEnum):
     DISABLED = "DISABLED"
+    PREFERRED = "PREFERRED"
     REQUIRED = "REQUIRED"
     VERIFY_CA = "VERIFY_CA"
     VERIFY_IDENTITY = "VERIFY_IDENTITY"
+
+    @property
+    def requires_tls(self) -> bool:
+        return self not in {SSLMode.DISABLED, SSLMode.PREFERRED}
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +75,7 @@ class SSLOptions:
     `own` is the certificate that the client shows to the server, if any.
     """
 
-    mode: SSLMode = SSLMode.DISABLED
+    mode: SSLMode = SSLMode.PREFERRED
     ca: str | None = None
     own: ClientCertificate | None = None
 
@@ -166,7 +171,7 @@ class DSN:
 
     def _logging_in_as(self, current: DSN) -> DSN:
         # A source may turn TLS on together with its token, which the server then asks for as clear text.
-        ssl = current.ssl if self.ssl.mode is SSLMode.DISABLED else self.ssl
+        ssl = self.ssl if self.ssl.mode.requires_tls else current.ssl
         return replace(self, user=current.user, password=current.password, ssl=ssl)
 
     def with_database(self, name: str | None) -> DSN:
@@ -199,7 +204,7 @@ class DSN:
             options.append(f"ssl_ca={quote(self.ssl.ca)}")
         if self.ssl.own is not None:
             options.append(f"ssl_cert={quote(self.ssl.own.certificate)}&ssl_key={quote(self.ssl.own.key)}")
-        if self.ssl.mode is not SSLMode.DISABLED:
+        if self.ssl.mode is not SSLMode.PREFERRED:
             options.append(f"ssl_mode={self.ssl.mode}")
         if self.time_zone is not None:
             options.append(f"time_zone={quote(self.time_zone)}")
@@ -298,15 +303,13 @@ def _ssl(options: dict[str, str], source: str) -> SSLOptions:
     elif "ssl_cert" in options or "ssl_key" in options:
         raise InvalidDSN(source, "ssl_cert and ssl_key belong together; set both")
     if "ssl_mode" not in options:
-        return SSLOptions(SSLMode.VERIFY_IDENTITY if ca or own else SSLMode.DISABLED, ca, own)
+        return SSLOptions(SSLMode.VERIFY_IDENTITY if ca or own else SSLMode.PREFERRED, ca, own)
     name = options["ssl_mode"]
-    if name == "PREFERRED":
-        raise InvalidDSN(source, "ssl_mode=PREFERRED can continue without encryption; use REQUIRED or VERIFY_CA")
     if name not in SSLMode.__members__:
         raise InvalidDSN(source, f"ssl_mode must be one of {', '.join(SSLMode)}")
     mode = SSLMode[name]
-    if ca and mode in {SSLMode.DISABLED, SSLMode.REQUIRED}:
+    if ca and mode in {SSLMode.DISABLED, SSLMode.PREFERRED, SSLMode.REQUIRED}:
         raise InvalidDSN(source, f"ssl_mode={mode} would ignore ssl_ca")
-    if own and mode is SSLMode.DISABLED:
+    if own and not mode.requires_tls:
         raise InvalidDSN(source, f"ssl_mode={mode} would ignore ssl_cert")
     return SSLOptions(mode, ca, own)

@@ -84,7 +84,7 @@ def client_arguments(dsn: DSN) -> list[str]:
     host, port = dsn.hosts[0]
     # For the name localhost, these clients would take the default socket instead of the port.
     place = [f"--socket={host}"] if is_socket(host) else ["--protocol=TCP", f"--host={host}", f"--port={port}"]
-    tls = [] if dsn.ssl.mode is SSLMode.DISABLED else [f"--ssl-mode={dsn.ssl.mode.name}"]
+    tls = [] if dsn.ssl.mode is SSLMode.PREFERRED else [f"--ssl-mode={dsn.ssl.mode.name}"]
     files = [] if dsn.ssl.ca is None else [f"--ssl-ca={dsn.ssl.ca}"]
     return [*place, *tls, *files, f"--user={dsn.user}", f"--password={dsn.password}", str(dsn.database)]
 

@@ -366,7 +366,9 @@ def describe_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
     if variable == DSN_VARIABLE and dsn.render() in names.dsns_from_celery:
         variable = names.URL_SETTING
     if dsn.ssl.mode is SSLMode.DISABLED:
-        return f"{variable}: events and results are sent over the network unencrypted; set ssl_ca or ssl_mode"
+        return f"{variable}: events and results are sent over the network unencrypted; turn TLS on with ssl_ca"
+    if dsn.ssl.mode is SSLMode.PREFERRED:
+        return f"{variable}: the server is not verified, and TLS is only used if it offers that; set ssl_ca"
     if dsn.ssl.mode is SSLMode.REQUIRED:
         return f"{variable}: the identity of the server is not verified; set ssl_ca, or ssl_mode to VERIFY_CA"
     return None

@@ -4,6 +4,7 @@
 
 dial             opens a lane's connection
 blocking         a connection for code without an event loop
+tls              whether a connection is encrypted, and may send a password as clear text
 primary, hosts   recognise the primary, and remember which host it is
 session          the session variables of every connection, with their reasons
 application      the session variables for a user's statements (no I/O)

@@ -17,11 +17,12 @@ import pymysql
 from pymysql.constants import CLIENT, CR
 
 from orbit.files import UnusableFile
-from orbit.mysql.connection.dial import ADVICE, no_socket, ssl_context
+from orbit.mysql.connection.dial import ADVICE, no_socket
 from orbit.mysql.connection.driver import watch_socket
 from orbit.mysql.connection.primary import is_on_primary
 from orbit.mysql.connection.session import READ_VERSION, hides_product, set_statement
-from orbit.mysql.dsn import DSN, is_socket
+from orbit.mysql.connection.tls import LoginRefused, Protection
+from orbit.mysql.dsn import DSN, SSLOptions, is_socket
 from orbit.network.connect import connect as connect_tcp
 from orbit.network.failure import explain
 
@@ -32,11 +33,30 @@ IDLE_S: Final = 60
 class CannotConnect(pymysql.OperationalError):  # type: ignore[misc]  # - the driver ships no types
     """There is no connection to the server. The message says why, and what to do."""
 
-    def __init__(self, reason: str) -> None:
-        super().__init__(CR.CR_CONN_HOST_ERROR, reason)
+    def __init__(self, reason: str, errno: int = CR.CR_CONN_HOST_ERROR) -> None:
+        super().__init__(errno, reason)
 
     def __str__(self) -> str:
         return str(self.args[1])
+
+
+class _Connection(pymysql.Connection):  # type: ignore[misc]  # - the driver ships no types
+    """A connection that is not open yet. Its `protection` decides about TLS, whatever the driver's version."""
+
+    def __init__(self, protection: Protection, **options: Any) -> None:
+        super().__init__(defer_connect=True, ssl_disabled=True, **options)
+        self._protection = protection
+
+    def _request_authentication(self) -> None:
+        if self._protection.uses_tls(self.server_capabilities):
+            self.ssl, self.ctx = True, self._protection.context
+            self.client_flag |= CLIENT.SSL
+        self._protection.check_plugin(self._auth_plugin_name.encode(), self.server_capabilities)
+        super()._request_authentication()
+
+    def _process_auth(self, plugin_name: bytes, *arguments: Any) -> Any:
+        self._protection.check_plugin(plugin_name, self.server_capabilities)
+        return super()._process_auth(plugin_name, *arguments)
 
 
 def connect(
@@ -46,25 +66,21 @@ def connect(
     row_lock_s: int,
     metadata_lock_s: int,
     answer_s: int | None = None,
-    tries_tls: bool = True,
 ) -> pymysql.Connection[pymysql.cursors.Cursor]:
     """Connect to the first host that answers. If there are several, it must also accept writes.
 
     `answer_s` is the time limit for each answer. None is for DDL, which can take hours: the answers of the login then
     have CONNECT_S, and later ones may take for as long as the server's machine acknowledges TCP's keepalive.
 
-    PyMySQL 1.2 tries TLS even if the DSN does not ask for it, and loads the system's certificates for each connection.
-    That takes much longer than a local login, so `tries_tls` can turn it off.
-
-    Raises the last host's pymysql.MySQLError. This is CannotConnect if there was no connection, or if the file in
-    ssl_ca cannot be used.
+    Raises the last host's pymysql.MySQLError. This is CannotConnect if there was no connection, if the file in ssl_ca
+    cannot be used, or if the server lacks the TLS that the DSN or the login needs.
     """
 
     def settings(version: str) -> str:
         return set_statement(idle_s=IDLE_S, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s, version=version)
 
     settle = partial(_settle, settings=settings, autocommit=autocommit)
-    return _connect_to_primary(dsn, settle, answer_s, tries_tls=tries_tls)
+    return _connect_to_primary(dsn, settle, answer_s)
 
 
 def connect_with_defaults(dsn: DSN) -> pymysql.Connection[pymysql.cursors.Cursor]:
@@ -73,17 +89,14 @@ def connect_with_defaults(dsn: DSN) -> pymysql.Connection[pymysql.cursors.Cursor
 
 
 def _connect_to_primary(
-    dsn: DSN, settle: Callable[[Any], None], answer_s: int | None, client_flag: int = 0, *, tries_tls: bool = True
+    dsn: DSN, settle: Callable[[Any], None], answer_s: int | None, client_flag: int = 0
 ) -> pymysql.Connection[pymysql.cursors.Cursor]:
     dsn = dsn.now()
-    try:
-        context = ssl_context(dsn.ssl)
-    except UnusableFile as error:
-        raise CannotConnect(str(error)) from None
     for position, (host, port) in enumerate(dsn.hosts, 1):
         last = position == len(dsn.hosts)
         try:
             connection = _connect(
+                dsn.ssl,
                 host=host,
                 port=port,
                 user=dsn.user,
@@ -92,8 +105,6 @@ def _connect_to_primary(
                 charset="utf8mb4",
                 autocommit=None,
                 client_flag=client_flag,
-                ssl=context,
-                ssl_disabled=context is None and not tries_tls,
                 read_timeout=answer_s or CONNECT_S,
                 write_timeout=answer_s or CONNECT_S,
             )
@@ -126,9 +137,11 @@ def _settle(
         raise
 
 
-def _connect(*, host: str, port: int, **options: Any) -> pymysql.Connection[pymysql.cursors.Cursor]:
-    connection: pymysql.Connection[pymysql.cursors.Cursor]
-    connection = pymysql.connect(host=host, port=port, defer_connect=True, **options)
+def _connect(tls: SSLOptions, *, host: str, port: int, **options: Any) -> pymysql.Connection[pymysql.cursors.Cursor]:
+    try:
+        connection = _Connection(Protection(tls, host), host=host, port=port, **options)
+    except UnusableFile as error:
+        raise CannotConnect(str(error)) from None
     # On a Unix socket, the server expects the password without RSA. The driver's own option leaks a failed socket.
     connection._secure = is_socket(host)  # noqa: SLF001
     try:
@@ -137,6 +150,8 @@ def _connect(*, host: str, port: int, **options: Any) -> pymysql.Connection[pymy
             link = thread.submit(asyncio.run, _open(host, port)).result()
         link.setblocking(True)
         connection.connect(link)
+    except LoginRefused as error:
+        raise CannotConnect(str(error), CR.CR_SSL_CONNECTION_ERROR) from None
     except (OSError, pymysql.OperationalError) as error:
         # The driver's text contains that of the system, and its exception has no cause.
         cause = getattr(error, "original_exception", error)

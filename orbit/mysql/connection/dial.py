@@ -3,47 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from orbit.error_numbers import ACCESS_DENIED, DATABASE_DENIED, NO_SUCH_DATABASE
 from orbit.files import UnusableFile
-from orbit.mysql.connection.driver import Connection, LoginRefused, errno_of
+from orbit.mysql.connection.driver import Connection, errno_of
 from orbit.mysql.connection.primary import primary_behind
 from orbit.mysql.connection.session import READ_VERSION, hides_product, set_statement
-from orbit.mysql.dsn import DSN, SSLMode, SSLOptions, is_socket
+from orbit.mysql.connection.tls import LoginRefused, Protection
+from orbit.mysql.dsn import DSN, is_socket
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage, classify
 from orbit.mysql.explanations import READ_ONLY
 from orbit.network.failure import CERTIFICATE_PROBLEMS, Problem
 from orbit.network.failure import explain as explain_connection
-from orbit.network.trust import show, trusted
 
 if TYPE_CHECKING:
     from orbit.mysql.connection.hosts import Hosts
     from orbit.mysql.times import LaneTimes
-
-
-def ssl_context(options: SSLOptions) -> ssl.SSLContext | None:
-    """Create the TLS context for a DSN. Raises UnusableFile if one of its files cannot be used."""
-    if options.mode is SSLMode.DISABLED:
-        return None
-    if options.mode is SSLMode.REQUIRED:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    else:
-        context = trusted(options.ca, setting="ssl_ca")
-    # This is Python's default, but Debian's Python uses the system's configuration instead.
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    if options.mode is not SSLMode.VERIFY_IDENTITY:
-        context.check_hostname = False
-        # The certificates that MySQL generates have no key identifiers, which Python requires from 3.13 on.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    if options.mode is SSLMode.REQUIRED:
-        context.verify_mode = ssl.CERT_NONE
-    if options.own is not None:
-        show(context, options.own)
-    return context
 
 
 class Dialer:
@@ -106,7 +84,7 @@ class Dialer:
             raise NotCommitted(None, Kind.RETRY, Stage.OPENING, BUDGET_SPENT)
         unusable = ""
         try:
-            context = ssl_context(dsn.ssl)
+            protection = Protection(dsn.ssl, host)
         except UnusableFile as failure:
             unusable = str(failure)
         if unusable:
@@ -120,7 +98,7 @@ class Dialer:
             db=dsn.database,
             charset="utf8mb4",
             autocommit=None,
-            ssl=context,
+            protection=protection,
             program_name=self._name,
         )
         error: BaseException | None = None
@@ -174,6 +152,7 @@ ADVICE: Final = MappingProxyType(
         Problem.AUTHORITY: "set ssl_ca in the DSN to a file with the authority's certificate",
         Problem.OTHER_NAME: "use a name from the certificate in the DSN, or ssl_mode=VERIFY_CA",
         Problem.OWN_CERTIFICATE: "check ssl_cert and ssl_key in the DSN",
+        Problem.TLS: "check that the server has TLS 1.2 or newer; ssl_mode=DISABLED connects without encryption",
     }
 )
 """What to do if there is no connection to MySQL."""

@@ -3,7 +3,7 @@
 It needs some features that are not public: the status flags of the last packet (aiomysql ignores those at the end of a
 result set), whether the connection was closed before a statement is sent, the socket, and closing a connection without
 sending buffered data. It disables some others: several statements in one text (until `allow_several`), SHOW WARNINGS
-after statements with a warning, and continuing without TLS if the server does not offer it.
+after statements with a warning, and its own decisions about TLS and clear-text passwords.
 
 Nothing is sent before the previous request is answered. MySQL would accept that, but MySQL Router and ProxySQL do not.
 """
@@ -26,6 +26,7 @@ from pymysql.protocol import MysqlPacket
 
 from orbit.mysql.connection.application import Application
 from orbit.mysql.connection.results import decoder_of, describe, field_of, read_row
+from orbit.mysql.connection.tls import LoginRefused, Protection
 from orbit.network.connect import connect
 from orbit.network.handover import disown, handing_over
 
@@ -73,10 +74,6 @@ _KEEPALIVE_IDLE_S: Final = 5
 _KEEPALIVE_INTERVAL_S: Final = 2
 _KEEPALIVE_PROBES: Final = 3
 _OWN_IDS: Final = itertools.count(-1, -1)
-
-
-class LoginRefused(Exception):
-    """The client refuses to log in to this server. The reason is a fixed text."""
 
 
 class Result(Protocol):
@@ -144,7 +141,7 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     _supports_several: bool | None = None
     """Whether such texts reach the server. None until one is first wanted."""
 
-    def __init__(self, *, password: str = "", **options: Any) -> None:
+    def __init__(self, *, protection: Protection, password: str = "", **options: Any) -> None:
         # The driver encodes the password as latin-1 in every kind of login. This makes it send the bytes of UTF-8.
         options["password"] = password.encode(errors="surrogateescape").decode("latin-1")
         # Like SQLAlchemy, use FOUND_ROWS: an UPDATE counts the matched rows. Triggers could influence the changed rows.
@@ -152,6 +149,7 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         # Allow only one statement in a text, so that a text cannot contain a second statement such as COMMIT.
         self.client_flag &= ~CLIENT.MULTI_STATEMENTS
         self._own_id = next(_OWN_IDS)
+        self._protection = protection
 
     async def open(self) -> None:
         """Connect and log in, without a time limit. Safe to cancel. Call `drop` after any failure.
@@ -318,8 +316,10 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
             raise LoginRefused("the server is MariaDB, not MySQL")
 
     async def _request_authentication(self) -> None:
-        if self._ssl_context is not None and not self.server_capabilities & CLIENT.SSL:
-            raise LoginRefused("the server offers no TLS")
+        if self._protection.uses_tls(self.server_capabilities):
+            self._ssl_context = self._protection.context
+            self.client_flag |= CLIENT.SSL
+        self._protection.check_plugin(self._server_auth_plugin.encode(), self.server_capabilities)
         try:
             await super()._request_authentication()
         except (asyncio.CancelledError, OSError) as error:
@@ -328,6 +328,10 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
                 if isinstance(link := frame.f_locals.get("raw_sock"), socket.socket):
                     disown(link)
             raise
+
+    async def _process_auth(self, plugin_name: bytes, auth_packet: Any) -> Any:
+        self._protection.check_plugin(plugin_name, self.server_capabilities)
+        return await super()._process_auth(plugin_name, auth_packet)
 
 
 def watch_socket(link: socket.socket, unacknowledged_s: float) -> None:

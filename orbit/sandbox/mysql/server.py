@@ -50,7 +50,6 @@ def admin_cursor(dsn: DSN) -> Iterator[pymysql.cursors.Cursor]:
         row_lock_s=LOCK_WAIT_TIMEOUT_S,
         metadata_lock_s=LOCK_WAIT_TIMEOUT_S,
         answer_s=STATEMENT_TIMEOUT_S,
-        tries_tls=False,
     )
     with connection, connection.cursor() as cursor:
         yield cursor

@@ -3,14 +3,10 @@
 import asyncio
 import os
 import threading
-from contextlib import suppress
 
-import pymysql
 import pytest
-from pymysql.constants import CLIENT
 
 from orbit.mysql import login
-from orbit.mysql.connection.blocking import connect
 from orbit.mysql.dsn import DSN, SSLMode
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.lane import Lane
@@ -125,31 +121,3 @@ async def test_a_fork_inherits_no_lock_of_a_running_call():
 
     _, status = await asyncio.gather(asyncio.to_thread(PLAIN.following(locking, "it").now), asyncio.to_thread(fork))
     assert status == 0
-
-
-def packet(number, content):
-    return len(content).to_bytes(3, "little") + bytes([number]) + content
-
-
-@pytest.mark.parametrize("blocking", [False, True])
-async def test_a_server_that_asks_for_clear_text_gets_a_long_token_whole(source, blocking):
-    """Amazon RDS asks in this way, and MySQL's own packages have no plugin that does."""
-    token, received = "X-Amz-Signature=%2F&" * 100, []
-    flags = (CLIENT.CAPABILITIES | CLIENT.CONNECT_WITH_DB).to_bytes(4, "little")
-    greeting = b"\x0a8.4.0\0\1\0\0\0saltsalt\0%b\xff\2\0%b\x15%bsaltsaltsalt\0caching_sha2_password\0"
-
-    async def serve(reader, writer):
-        for number, content in ((0, greeting % (flags[:2], flags[2:], bytes(10))), (2, b"\xfemysql_clear_password\0")):
-            writer.write(packet(number, content))
-            received.append(await reader.readexactly(int.from_bytes((await reader.readexactly(4))[:3], "little")))
-        writer.close()
-
-    async with await asyncio.start_server(serve, "127.0.0.1") as server:
-        source.text = PLAIN.with_account("user", token).render()
-        dsn = PLAIN.with_host(*server.sockets[0].getsockname()).following(source, "the service")
-        with suppress(NotCommitted, pymysql.OperationalError):
-            if blocking:
-                await asyncio.to_thread(connect, dsn, autocommit=True, row_lock_s=1, metadata_lock_s=1)
-            else:
-                await insert(dsn, "never")
-    assert received[1] == token.encode() + b"\0"

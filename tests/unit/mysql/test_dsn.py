@@ -15,9 +15,11 @@ OPTIONS = "there are ssl_ca, ssl_cert, ssl_key, ssl_mode, time_zone, unix_socket
     {
         "u:p@h/d": [
             "mysql+pymysql://u:p@h/d?charset=utf8mb4&connect_timeout=3&",
+            "mysql://u:p@tcp(h)/d",
+        ],
+        "u:p@h/d?ssl_mode=DISABLED": [
             "MySQL+aiomysql://u:p@h/d?ssl_disabled=True",
             "u:p@tcp(h:3306)/d?parseTime=true&loc=Asia%2FShanghai&charset=utf8mb4,utf8&tls=false",
-            "mysql://u:p@tcp(h)/d",
         ],
         "u:p@127.0.0.1/d": ["u:p@/d", "u:p@tcp(:3306)/d"],
         "u:%40%3A%2F%2F%3F%23%2541%E4%BD%A0@[::1]:1/d": ["u:@://?#%41你@tcp([::1]:1)/d"],
@@ -62,7 +64,8 @@ def test_hosts_are_read_in_order(text: str, hosts: tuple[tuple[str, int], ...]) 
 @pytest.mark.parametrize(
     ("query", "ssl"),
     [
-        ("", SSLOptions(SSLMode.DISABLED, None)),
+        ("", SSLOptions(SSLMode.PREFERRED, None)),
+        ("?tls=preferred", SSLOptions(SSLMode.PREFERRED, None)),
         ("?ssl_ca=/etc/ca.pem", SSLOptions(SSLMode.VERIFY_IDENTITY, "/etc/ca.pem")),
         ("?ssl_ca=/etc/ca.pem&ssl_mode=verify-ca", SSLOptions(SSLMode.VERIFY_CA, "/etc/ca.pem")),
         ("?ssl_mode=VERIFY_IDENTITY", SSLOptions(SSLMode.VERIFY_IDENTITY, None)),
@@ -108,11 +111,12 @@ def test_tls_options_are_read(query: str, ssl: SSLOptions) -> None:
         ("mysql://u:p@/d?socket=s", "unix_socket must be an absolute path"),
         ("mysql://u:p@h/d?ssl_ca=", "ssl_ca is empty or given twice"),
         ("mysql://u:p@h/d?ssl_ca=/a&ssl_ca=/b", "ssl_ca is empty or given twice"),
-        ("mysql://u:p@h/d?ssl_mode=off", "ssl_mode must be one of DISABLED, REQUIRED, VERIFY_CA, VERIFY_IDENTITY"),
         (
-            "mysql://u:p@h/d?ssl_mode=PREFERRED",
-            "ssl_mode=PREFERRED can continue without encryption; use REQUIRED or VERIFY_CA",
+            "mysql://u:p@h/d?ssl_mode=off",
+            "ssl_mode must be one of DISABLED, PREFERRED, REQUIRED, VERIFY_CA, VERIFY_IDENTITY",
         ),
+        ("mysql://u:p@h/d?ssl_ca=/a&ssl_mode=PREFERRED", "ssl_mode=PREFERRED would ignore ssl_ca"),
+        ("mysql://u:p@h/d?ssl_cert=c&ssl_key=k&ssl_mode=PREFERRED", "ssl_mode=PREFERRED would ignore ssl_cert"),
         ("mysql://u:p@h/d?ssl_ca=/a&ssl_mode=DISABLED", "ssl_mode=DISABLED would ignore ssl_ca"),
         ("mysql://u:p@h/d?ssl_ca=/a&ssl_mode=REQUIRED", "ssl_mode=REQUIRED would ignore ssl_ca"),
     ],

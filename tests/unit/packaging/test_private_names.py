@@ -22,7 +22,7 @@ OF_LIBRARIES = {
     "aiomysql.connection": """_affected_rows _check_packet_is_eof _execute_command _get_descriptions
         _get_server_information _host _next_seq_id _open_connection _open_unix_connection _port _read_packet
         _read_query_result _read_rowdata_packet _reader _request_authentication _result _secure _ssl_context
-        _unix_socket _writer""",
+        _process_auth _server_auth_plugin _unix_socket _writer""",
     "asyncio.base_events": "_default_executor",
     "asyncio.selector_events": "_close_self_pipe _make_self_pipe _selector _ssock",
     "asyncio.tasks": "_done_callback",
@@ -49,7 +49,8 @@ OF_LIBRARIES = {
     "kombu.transport.virtual.base": "_get _inplace_augment_message _lookup _purge",
     "multiprocessing.process": "_identity",
     "pydantic.main": "__pydantic_decorators__ __pydantic_root_model__",
-    "pymysql.connections": "_execute_command _read_packet _read_timeout _result _secure",
+    "pymysql.connections": """_auth_plugin_name _execute_command _process_auth _read_packet _read_timeout
+        _request_authentication _result _secure""",
     "pymysql.cursors": "_clear_result _do_get_result _get_db _result",
     "sqlalchemy.connectors.asyncio": "_async_soft_close",
     "sqlalchemy.dialects.mysql.base": """_backslash_escapes _json_deserializer _json_serializer

@@ -12,11 +12,13 @@ import pytest
 from aiomysql.connection import MySQLResult
 from pymysql.err import InternalError, OperationalError
 
-from orbit.mysql.connection.dial import explain, ssl_context
-from orbit.mysql.connection.driver import Connection, LoginRefused, errno_of
+from orbit.mysql.connection.dial import ADVICE, explain
+from orbit.mysql.connection.driver import Connection, errno_of
+from orbit.mysql.connection.tls import LoginRefused, Protection
 from orbit.mysql.dsn import SSLMode, SSLOptions
 from orbit.mysql.errors import Kind, Stage
 from orbit.mysql.times import LaneTimes
+from orbit.network.failure import Problem
 
 TRIED = "cannot connect to db.test:3306"
 
@@ -52,7 +54,12 @@ def _unreachable(cause: Exception) -> OperationalError:
             Kind.CONFIGURATION,
             f"{TRIED}: the server's certificate is not valid",
         ),
-        (_unreachable(ssl.SSLError("canary")), 2003, Kind.RECONNECT, f"{TRIED}: the TLS handshake failed"),
+        (
+            _unreachable(ssl.SSLError("canary")),
+            2003,
+            Kind.RECONNECT,
+            f"{TRIED}: the TLS handshake failed; {ADVICE[Problem.TLS]}",
+        ),
         (
             OperationalError(1045, "Access denied for user 'canary'"),
             1045,
@@ -105,10 +112,11 @@ def test_an_error_number_is_only_taken_from_the_drivers_own_errors(error: Except
         (SSLMode.VERIFY_IDENTITY, True, ssl.CERT_REQUIRED),
         (SSLMode.VERIFY_CA, False, ssl.CERT_REQUIRED),
         (SSLMode.REQUIRED, False, ssl.CERT_NONE),
+        (SSLMode.PREFERRED, False, ssl.CERT_NONE),
     ],
 )
 def test_tls_checks_what_its_mode_says(mode: SSLMode, check_hostname: bool, verify_mode: ssl.VerifyMode) -> None:
-    context = ssl_context(SSLOptions(mode, None))
+    context = Protection(SSLOptions(mode, None), "db.example").context
     assert context is not None
     assert context.check_hostname is check_hostname
     assert context.verify_mode is verify_mode
@@ -116,7 +124,7 @@ def test_tls_checks_what_its_mode_says(mode: SSLMode, check_hostname: bool, veri
 
 
 def test_without_tls_there_is_no_context() -> None:
-    assert ssl_context(SSLOptions(SSLMode.DISABLED, None)) is None
+    assert Protection(SSLOptions(SSLMode.DISABLED, None), "db.example").context is None
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,9 @@ def test_every_setting_is_listed_once_and_has_a_reason() -> None:
 
 
 def test_two_modules_of_the_product_open_connections_and_both_use_the_list() -> None:
-    opening = re.compile(r"\b(?:pymysql\.connect|aiomysql\.connect|create_pool|Connection)\(\s*\n? *(?:dsn|host)")
+    opening = re.compile(
+        r"\b(?:pymysql\.connect|aiomysql\.connect|create_pool|_?Connection)\(\s*(?:dsn|host|Protection)"
+    )
     sources = [path for folder in ("orbit", "receiver") for path in (ROOT / folder).rglob("*.py")]
     opened = {
         path.relative_to(ROOT).as_posix(): path.read_text() for path in sources if opening.search(path.read_text())

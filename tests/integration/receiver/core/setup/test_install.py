@@ -11,6 +11,7 @@ from orbit.mysql.errors import Kind, NotCommitted
 from receiver.core.records.schema import ddl, schema_sql
 from receiver.core.setup.install import InstallRefused, init
 from tests.support.database import admin
+from tests.support.database.wiretap import ELSEWHERE
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.wire.events import an_event
@@ -170,11 +171,10 @@ async def test_foreign_keys_on_or_to_the_tables_are_seen_by_an_account_that_may_
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("host", "warnings"), [("127.0.0.1", 0), ("0.0.0.0", 1)])
-async def test_a_database_in_plain_text_beyond_loopback_is_warned_of_once(
+@pytest.mark.parametrize(("host", "warnings"), [("127.0.0.1", 0), (ELSEWHERE, 1)])
+async def test_an_unverified_database_beyond_loopback_is_warned_of_once(
     ran: Commands, receiver_dsns: ReceiverDSNs, host: str, warnings: int
 ) -> None:
-    # 0.0.0.0 leads to this machine as well, but nothing says that it must.
     dsn = receiver_dsns.init.with_host(host, receiver_dsns.init.hosts[0][1])
     answer = await ran.one("init", variables={"ORBIT_RECEIVER_DSN": dsn.render()})
     assert answer[:2] == (0, "receiver_schema_initialized=true foreign_keys=0\n")
