@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import Environment
+from orbit.sdk.errors import InvalidConfiguration
 from orbit.terminal.durations import doubt_about, spelled_out
 from receiver import features
 from receiver.core.config.retention import MESSAGES_VARIABLE, RETENTION_VARIABLE, split_durations
@@ -31,8 +32,11 @@ def _project_settings() -> object:
 
 
 def warn_of_ignored_settings(handler: object) -> None:
-    """Log a warning for each setting or task option that has no effect."""
-    for ignored in find_ignored_settings(handler):
+    """Log a warning for each setting or task option that has no effect. Raises InvalidConfiguration for a refusal."""
+    ignored_settings = find_ignored_settings(handler)
+    if refusals := [f"{ignored.reason}; {ignored.todo}" for ignored in ignored_settings if ignored.is_refused]:
+        raise InvalidConfiguration("; ".join(refusals))
+    for ignored in ignored_settings:
         _log.warning("setting has no effect", reason=ignored.reason, todo=ignored.todo)
 
 

@@ -38,9 +38,9 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
 
 
 def _check_spelling(**_: object) -> list[Any]:
-    from receiver.django.checks import collect_warnings  # a web process runs no checks
+    from receiver.django.checks import collect_messages  # a web process runs no checks
 
-    return collect_warnings()
+    return collect_messages()
 
 
 def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any, bool]] = (), **_: object) -> None:

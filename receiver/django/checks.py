@@ -1,4 +1,4 @@
-"""Django's system check receiver.W001, which warns of misspelt settings and task options."""
+"""Django's system checks receiver.W001 and receiver.E001, which report misspelt settings and task options."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from receiver.core.setup.misspelt import find_ignored
 from receiver.django.project import app
 
 
-def collect_warnings() -> list[checks.Warning]:
-    """Return the warnings.
+def collect_messages() -> list[checks.CheckMessage]:
+    """Return a warning for each setting without effect, or an error if a worker would refuse it.
 
     Task options are only checked by `manage.py check`. That needs the tasks to be imported, which other commands that
     run the checks, such as `migrate`, must not do.
@@ -29,4 +29,9 @@ def collect_warnings() -> list[checks.Warning]:
             discover(app)  # imports the project's task modules, which register their tasks with this App
             app_with_tasks = app
     ignored_settings = find_ignored(os.environ, settings, app_with_tasks)
-    return [checks.Warning(ignored.reason, hint=ignored.todo, id="receiver.W001") for ignored in ignored_settings]
+    return [
+        checks.Error(reason, hint=todo, id="receiver.E001")
+        if is_refused
+        else checks.Warning(reason, hint=todo, id="receiver.W001")
+        for reason, todo, is_refused in ignored_settings
+    ]

@@ -124,6 +124,7 @@ def work(
         # This is only called because it raises if a chosen queue has no tasks.
         app.taken()
         registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
+        warn_of_ignored_settings(app)
         # If tasks run in child processes, fork now, before the receiver has threads and connections.
         worker_of(app).fork()
     except InvalidConfiguration as error:
@@ -138,7 +139,6 @@ def work(
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
     check_patches()
-    warn_of_ignored_settings(app)
     if reason := describe_ambiguous_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)
     banner = StartupBanner(

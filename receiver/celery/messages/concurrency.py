@@ -281,4 +281,4 @@ def _wrong_parameters_warning(task_name: str) -> IgnoredSetting:
 
 @lru_cache(maxsize=1000)
 def _warn_once(warning: IgnoredSetting) -> None:
-    _standard_log.warning("%s; %s", *warning)
+    _standard_log.warning("%s; %s", warning.reason, warning.todo)

@@ -1,20 +1,24 @@
 """Warn of options that were meant for us but have no effect, such as `exactly_onse=True` on a Celery task.
 
-Celery accepts any name for an option or a setting, so such a mistake would go unnoticed.
+Celery accepts any name for an option or a setting, so such a mistake would go unnoticed. But the name may
+also be the application's own. So a near miss is only refused if it looks like a request for encryption, in a process
+that has encryption keys.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from logging import getLogger
 from typing import Any, Final
 
 from orbit.protocol.encrypted import ENCRYPTED
+from orbit.sdk.errors import InvalidConfiguration
 from receiver.celery.messages import concurrency
-from receiver.core.setup.misspelt import IgnoredSetting
+from receiver.core.setup.misspelt import IgnoredSetting, ignored_setting
 from receiver.core.setup.spelling import similar_option, similar_setting
-from receiver.encryption.keys import ENCRYPT_ALL_SETTING
+from receiver.encryption.keys import ENCRYPT_ALL_SETTING, configured_keys, encrypts_all
 
 _CALL_OPTIONS: Final = (ENCRYPTED, "transactional", concurrency.OPTION)
 _TASK_OPTIONS: Final = (*_CALL_OPTIONS, "exactly_once")
@@ -40,16 +44,15 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
     for name in transport_options:
         # Encrypting all tasks is a setting of ours, and no option of the transport, however it is spelt there.
         if similar_option(str(name), (ENCRYPTED, "encrypt_all")):
-            yield IgnoredSetting(
-                f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?"
-            )
+            reason, todo = f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?"
+            yield ignored_setting(reason, todo, ENCRYPT_ALL_SETTING, transport_options[name], checked)
     if unread_setting := check_prefixed_setting(celery, "broker_transport_options"):
         yield unread_setting
     for name in sorted(map(str, celery.conf.keys())):
         if name not in checked and (intended := similar_setting(name)) and intended not in checked:
-            yield IgnoredSetting(
-                f"{name} is not a setting of Celery", f"set {intended} in the environment or Django's settings"
-            )
+            reason = f"{name} is not a setting of Celery"
+            todo = f"set {intended} in the environment or Django's settings"
+            yield ignored_setting(reason, todo, intended, celery.conf.get(name), checked)
 
 
 def _check_task(name: str, task: Any) -> Iterator[IgnoredSetting]:
@@ -85,15 +88,17 @@ def check_prefixed_setting(celery: Any, name: str) -> IgnoredSetting | None:
     return None
 
 
-def warn_of_call_options(name: str, options: Mapping[str, object]) -> None:
-    """Log each misspelt option of a call, once for each task. No check at the start can see these."""
+def check_call_options(name: str, options: Mapping[str, object]) -> None:
+    """Log each misspelt option of a call once, or raise InvalidConfiguration. No check at the start can see these."""
     for ignored in _find_misspellings(f"a call of task {name}", options, _CALL_OPTIONS):
+        if ignored.is_refused:
+            raise InvalidConfiguration(f"{ignored.reason}; {ignored.todo}")
         _warn_once(ignored)
 
 
 @lru_cache(maxsize=1000)
 def _warn_once(ignored: IgnoredSetting) -> None:
-    _standard_log.warning("%s; %s", *ignored)
+    _standard_log.warning("%s; %s", ignored.reason, ignored.todo)
 
 
 def _attributes_of(task: Any) -> dict[str, object]:
@@ -114,7 +119,17 @@ def _find_misspellings(
     for name, value in values.items():
         intended = _cached_option_like(str(name), known_options)
         if intended and intended not in values and (isinstance(value, bool) or intended == concurrency.OPTION):
-            yield IgnoredSetting(f"{where}: {name} is not an option of Result Inbox", f"did you mean {intended}?")
+            reason, todo = f"{where}: {name} is not an option of Result Inbox", f"did you mean {intended}?"
+            if intended == ENCRYPTED and value and _encrypts_on_request():
+                yield IgnoredSetting(reason, f"{todo} If it is your own, add {ENCRYPTED}=False", is_refused=True)
+            else:
+                yield IgnoredSetting(reason, todo)
+
+
+def _encrypts_on_request() -> bool:
+    with suppress(InvalidConfiguration):  # a wrong setting has its own report
+        return bool(configured_keys()) and not encrypts_all()
+    return False
 
 
 _cached_option_like: Final = lru_cache(maxsize=1000)(similar_option)

@@ -6,7 +6,6 @@ tasks of plugins that take a lock when they are sent need that.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -17,7 +16,10 @@ from receiver.celery.apps import celery_apps
 
 _LOCKING_BASE_CLASSES: Final = {("celery_once", "QueueOnce"), ("celery_singleton", "Singleton")}
 """The package and name of each base class that takes a lock when a task is sent, and frees it when the task ends."""
-_ADVICE: Final = "give them transactional=False, or a rollback drops the task and its lock blocks later calls"
+_ADVICE: Final = (
+    "A rollback would drop the task and leave its lock, which blocks later calls. Give them transactional=False, or"
+    " transactional=True if their locks expire soon enough"
+)
 
 
 def is_transactional(celery: Any, name: str, call_option: object = None) -> bool:
@@ -47,15 +49,19 @@ def is_transactional_send(callback: object) -> bool:
     return not task.app.conf.task_always_eager and is_transactional(task.app, task.name, call_option)
 
 
-def find_lock_warnings(celery: Any) -> Iterator[tuple[str, str]]:
-    """Yield a warning with its advice if a transactional task takes a lock when it is sent.
+def refuse_unreleased_locks(celery: Any) -> None:
+    """Raise InvalidConfiguration for a task that takes a lock when it is sent, and is transactional only by default.
 
-    A rollback drops such a task, which so never frees its lock. Raises InvalidConfiguration.
+    A rollback drops such a task, which so never frees its lock, and the plugin then drops the later calls.
     """
     if names := sorted(
-        name for name, task in celery.tasks.items() if is_transactional(celery, name) and _takes_lock_when_sent(task)
+        name
+        for name, task in celery.tasks.items()
+        if is_transactional(celery, name)
+        and _takes_lock_when_sent(task)
+        and getattr(task, "transactional", None) is None
     ):
-        yield f"unlocking of {', '.join(names)} after a rollback", _ADVICE
+        raise InvalidConfiguration(f"these tasks take a lock when they are sent: {', '.join(names)}. {_ADVICE}")
 
 
 def _takes_lock_when_sent(task: Any) -> bool:

@@ -89,7 +89,7 @@ def publish(celery: Any, message: Message) -> None:
     if late_retries.is_late(headers):
         late_retries.log_dropped()
         return
-    misspelt.warn_of_call_options(headers["task"], message["properties"])
+    misspelt.check_call_options(headers["task"], message["properties"])
     transactional = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
     with unsupported.add_test_advice_to_errors(celery):
         if (collector := collector_for(headers, transactional=transactional)) is not None:

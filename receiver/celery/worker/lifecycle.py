@@ -37,7 +37,6 @@ from receiver.celery.apps import TRANSPORT
 from receiver.celery.control import counting
 from receiver.celery.control.listener import Listener
 from receiver.celery.control.node import ControlNode
-from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import is_exactly_once
 from receiver.celery.sending import transactional
 from receiver.celery.tracer.run import TracedRun, parse_time_limit
@@ -81,6 +80,9 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:
             raise InvalidConfiguration("Celery needs task_protocol=2, and a result_backend other than rpc://")
         _check_time_limits(celery)
+        transactional.refuse_unreleased_locks(celery)
+        if _has_other_backend(celery):
+            preflight.refuse_plain_results(celery)
         _add_unknown_queues(app)
         pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
         self._uses_processes = "prefork" in pool if options.processes is None else options.processes
@@ -305,6 +307,3 @@ def _find_ineffective_settings(celery: Any, pool: str, *, uses_processes: bool) 
         yield f"bootsteps {', '.join(steps)}", todo
     if conf.worker_direct:
         yield "worker_direct", "give each process a queue of its own with --queues"
-    if encrypted.has_encrypted_tasks(celery) and _has_other_backend(celery):
-        yield "encryption of results", "use receiver.celery:Backend, because yours stores them as they are"
-    yield from transactional.find_lock_warnings(celery)

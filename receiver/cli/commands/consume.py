@@ -11,7 +11,7 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
-from receiver.core.command.run import EXIT_FAILURE, fail, read_settings, run_or_exit
+from receiver.core.command.run import EXIT_FAILURE, exit_on_error, fail, read_settings, run_or_exit
 from receiver.core.command.waiting import wait_for_services
 from receiver.core.consume.run import DRAIN_S, consume
 from receiver.core.consume.subscription import resolve_subscription
@@ -38,7 +38,8 @@ def consume_command(http: Address | None, page: Address | None, *, page_buttons:
     if wait:
         wait_for_services(http)
     settings = read_settings(load_consume_settings)
-    warn_of_ignored_settings(settings.handler)
+    with exit_on_error():
+        warn_of_ignored_settings(settings.handler)
     run_consume(settings, http=http, page=serve_page)
 
 

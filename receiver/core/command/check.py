@@ -39,11 +39,14 @@ class Check(Struct, frozen=True, omit_defaults=True):
 
 
 def check_ignored_settings(settings: ConsumeSettings | None) -> list[Check]:
-    """Return a warning for each setting that has no effect, or else one check that says the settings are OK.
+    """Return a check for each setting that has no effect, or else one check that says the settings are OK.
 
     `settings` is None if they could not be loaded, or if the project has no Orbit and so does not need them. The
     environment is still searched then, but the OK is left out.
     """
     if ignored_settings := find_ignored_settings(None if settings is None else settings.handler):
-        return [Check(CheckState.WARNING, "settings", ignored.reason, ignored.todo) for ignored in ignored_settings]
+        return [
+            Check(CheckState.FAILED if is_refused else CheckState.WARNING, "settings", reason, todo)
+            for reason, todo, is_refused in ignored_settings
+        ]
     return [] if settings is None else [Check(CheckState.OK, "settings")]

@@ -1,26 +1,44 @@
 """Find settings and task options that have no effect, usually because their names are misspelt.
 
-A worker's startup, `receiver doctor` and Django's `check` show them as warnings. A warning names what is wrong, but
-never a value, which may be an encryption key.
+A worker's startup, `receiver doctor` and Django's `check` show them as warnings, and refuse those that were meant to
+keep secrets out of the database. A message names what is wrong, but never a value, which may be an encryption key.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.runtime.settings import unless_blank
 from receiver import features
 from receiver.core.setup.spelling import SETTINGS, similar_setting
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Collection, Iterator, Mapping
+
+_SECRECY_SETTING: Final = "RECEIVER_ENCRYPT_ALL"
+_TO_ACCEPT: Final = f"if they may be, set {_SECRECY_SETTING} to 0"
 
 
 class IgnoredSetting(NamedTuple):
-    """A setting or a task option that has no effect. `todo` tells the user what to do about it."""
+    """A setting or a task option that has no effect. `todo` tells the user what to do about it.
+
+    If it `is_refused`, no worker starts until that is done.
+    """
 
     reason: str
     todo: str
+    is_refused: bool = False
+
+
+def ignored_setting(reason: str, todo: str, intended: str, value: object, given: Collection[str]) -> IgnoredSetting:
+    """Describe a name that stands for the setting `intended`. It is refused if secrets would be stored without that.
+
+    `given` has the names of the settings that are set. The name may be the application's own, so ours settles it.
+    """
+    is_on = bool(value) and str(value).strip().lower() not in {"0", "false"}
+    if intended == _SECRECY_SETTING and is_on and intended not in given:
+        return IgnoredSetting(f"{reason}, so tasks are stored in clear", f"{todo} ({_TO_ACCEPT})", is_refused=True)
+    return IgnoredSetting(reason, todo)
 
 
 def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[IgnoredSetting]:
@@ -51,4 +69,5 @@ def _misspelt_settings(
         else:
             is_mistake = True
         if is_mistake:
-            yield IgnoredSetting(f"{name} is not a setting of Result Inbox", f"did you mean {intended}?")
+            reason = f"{name} is not a setting of Result Inbox"
+            yield ignored_setting(reason, f"did you mean {intended}?", intended, settings[name], settings)

@@ -10,7 +10,7 @@ from celery import Celery, Task
 from orbit.sdk import InvalidConfiguration
 from receiver import Router
 from receiver.celery import app_of, joining
-from receiver.celery.sending.transactional import find_lock_warnings
+from receiver.celery.sending.transactional import refuse_unreleased_locks
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import DEADLINE_S
@@ -115,7 +115,7 @@ async def test_with_django_it_outlasts_the_rollback_of_atomic(shop):
     assert await sent(shop) == ["at_once", "at_once"]
 
 
-def test_the_advice_names_the_tasks_of_celery_once_and_celery_singleton_without_the_option():
+def test_a_refusal_names_the_tasks_of_celery_once_and_celery_singleton_without_the_option():
     def nothing():
         pass
 
@@ -126,11 +126,12 @@ def test_the_advice_names_the_tasks_of_celery_once_and_celery_singleton_without_
             "once": {"base": once},
             "derived": {"base": type("Own", (singleton,), {})},
             "has the option": {"base": once, "transactional": False},
+            "accepts the risk": {"base": once, "transactional": True},
             "namesake": {"base": type("Singleton", (Task,), {"__module__": "shop"})},
         }.items():
             app.task(name=name, shared=False, **options)(nothing)
-        ((what, todo),) = find_lock_warnings(app)
-        assert [name for name in sorted(app.tasks) if name in what] == ["derived", "once"]
-        assert "transactional=False" in todo
+        with pytest.raises(InvalidConfiguration, match="transactional=False") as refusal:
+            refuse_unreleased_locks(app)
+        assert [name for name in sorted(app.tasks) if name in str(refusal.value)] == ["derived", "once"]
         app.conf.broker_transport_options = {"transactional": False}
-        assert list(find_lock_warnings(app)) == []
+        refuse_unreleased_locks(app)

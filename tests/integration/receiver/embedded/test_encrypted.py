@@ -79,7 +79,6 @@ async def test_no_table_binary_log_dump_or_page_reveals_the_secret(embedded, log
     async with after_all_tasks(embedded, secret, **variables) as (worker, client):
         assert await places_with(secret, embedded, client, log_start) == set()
         assert {said[::-1].rstrip("!") for _, said in await embedded.notes()} == {secret}
-        assert ("encryption of results" in str(worker.log)) == (backend == "files")
         (failed,) = await embedded.sql("SELECT task_id FROM orbit_tasks WHERE handler = 'secrets.refuse'")
         page = (await client.get(f"/task?id={failed['task_id']}")).text
         assert "<b>PermissionError</b>: encrypted" in page

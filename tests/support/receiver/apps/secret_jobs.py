@@ -26,6 +26,7 @@ celery = Celery(
     accept_content=["json", "pickle"],
     set_as_current=False,
 )
+celery.conf.receiver_accept_plain_results = True
 app = app_of(celery)
 
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from celery import Celery, Task
 
-from receiver.celery.sending.misspelt import find_ignored_options, warn_of_call_options
+from receiver.celery.sending.misspelt import check_call_options, find_ignored_options
 from receiver.core.setup.misspelt import find_ignored
 from receiver.core.setup.spelling import SETTINGS
 from tests.support.checkout import ROOT
@@ -31,7 +31,9 @@ from tests.support.checkout import ROOT
 def test_a_near_miss_names_the_setting_and_not_its_value(name, meant):
     (ignored,) = find_ignored({name: "hunter2"}, None, None)
     assert (name in ignored.reason, f" {meant}?" in ignored.todo, "hunter2" in str(ignored)) == (True, True, False)
-    assert find_ignored({}, SimpleNamespace(**{name: True, meant: False}), None) == [ignored]
+    assert ignored.is_refused is (meant == "RECEIVER_ENCRYPT_ALL")
+    (settled,) = find_ignored({}, SimpleNamespace(**{name: True, meant: False}), None)
+    assert (name in settled.reason, settled.is_refused) == (True, False)
 
 
 def test_the_names_of_kubernetes_and_of_an_application_are_no_near_misses():
@@ -106,6 +108,6 @@ def test_the_options_that_celery_accepts_in_silence(options, settings, meant):
 
 def test_a_misspelt_option_of_a_call_is_logged_once(caplog):
     for _ in range(2):
-        warn_of_call_options("misspelt.job", {"encrypt": True, "transactional": False})
+        check_call_options("misspelt.job", {"encrypt": True, "transactional": False})
     (record,) = caplog.records
     assert "encrypted?" in record.getMessage()

@@ -132,14 +132,24 @@ async def test_the_start_doctor_and_check_name_near_misses(site, tmp_path):  # n
         "RECEIVER_ENCRYPTION_ALL": True,
         "CELERY_RECEIVER_ENCRYPT_ALL": True,
     }
+    assert "RECEIVER_ENCRYPTION_ALL" in await site.manage("migrate", path, code=1)
+    site.settings |= {"RECEIVER_ENCRYPT_ALL": False}
     await site.manage("migrate", path)
+    for *command, code in (
+        ("receiver", "work", 2),
+        ("receiver", "consume", 2),
+        ("receiver", "doctor", 1),
+        ("check", 1),
+    ):
+        assert "task misspelt: encrypt" in await site.manage(*command, path, code=code)
+    (tmp_path / "careless/tasks.py").write_text(MISSPELT_TASKS.replace("encrypt=", "exactly_onse="))
     async with site.process("receiver", "work", path) as worker:
         (working,) = await worker.logged(message("working"), within_s=120)
     reasons = [line["reason"] for line in filter(message("setting has no effect"), worker.log)]
     assert [reason.partition(" is ")[0] for reason in reasons] == [
         "CELERY_RECEIVER_ENCRYPT_ALL",
         "RECEIVER_ENCRYPTION_ALL",
-        "task misspelt: encrypt",
+        "task misspelt: exactly_onse",
     ]
     assert working["encrypted"] == 1
 
