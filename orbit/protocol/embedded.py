@@ -18,6 +18,34 @@ RESTORED: Final = 3
 
 FENCE_TABLE: Final = "0_orbit_fence"
 """The first table that a dump brings back. So its name shows an embedded Orbit before any row can."""
+TELLTALE_TABLES: Final = frozenset({FENCE_TABLE, "orbit_alembic_version", "zzz_orbit_fence"})
+"""No application has a table with one of these names, but it can have its own `orbit_tasks`."""
+TABLES: Final = TELLTALE_TABLES | {
+    "orbit_applications",
+    "orbit_attempts",
+    "orbit_audit",
+    "orbit_concurrency_permits",
+    "orbit_credentials",
+    "orbit_deliveries",
+    "orbit_events",
+    "orbit_evidence",
+    "orbit_kept_keys",
+    "orbit_namespaces",
+    "orbit_operations",
+    "orbit_queue_removals",
+    "orbit_queue_starts",
+    "orbit_queues",
+    "orbit_removed_deliveries",
+    "orbit_schedules",
+    "orbit_subscription_gaps",
+    "orbit_subscriptions",
+    "orbit_sum_watermarks",
+    "orbit_task_sums",
+    "orbit_tasks",
+    "orbit_worker_instances",
+    "orbit_worker_receipts",
+}
+"""All tables of an embedded Orbit, for a process that must not import the server."""
 
 CONNECTIONS: Final = 7
 """A node needs no more connections to MySQL: three to write, three to read, and one to look for news."""

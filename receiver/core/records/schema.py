@@ -32,10 +32,7 @@ TASK_OF_EVENT: Final = (
 )
 
 metadata: Final = MetaData()
-"""All tables of the receiver, for Alembic's `target_metadata` or for `create_all`.
-
-It lacks those of an embedded Orbit, so hide these from Alembic with `include_name_embedded`.
-"""
+"""All tables of the receiver, for Alembic's `target_metadata` or for `create_all`. It lacks an embedded Orbit's."""
 
 _OPTIONS: Final[dict[str, Any]] = {
     "mysql_engine": "InnoDB",
@@ -373,17 +370,14 @@ An application's database may well have some of the names.
 
 
 def include_name(name: str | None, type_: str, _parent_names: object = None, /) -> bool:
-    """Hide the receiver's tables from Alembic's autogenerate: `context.configure(include_name=include_name)`.
-
-    This is only for a separate Orbit. Alembic would drop an embedded one's tables; use `include_name_embedded`.
-    """
+    """A filter for Alembic that hides the receiver's tables. `env.py` does not need it, because our plugin does so."""
     return type_ != "table" or name not in metadata.tables
 
 
 def include_name_embedded(name: str | None, type_: str, _parent_names: object = None, /) -> bool:
     """Like `include_name`, but also hide an embedded Orbit's tables: its fence, and all that begin with `orbit_`.
 
-    This is a second function, because an application with a separate Orbit may have such tables of its own.
+    That includes your own tables with this prefix, so prefer to leave it to the plugin.
     """
     # Orbit has two fence tables, whose names make them the first and the last table of a dump.
     is_orbit_table = type_ == "table" and str(name).startswith(("orbit_", "0_orbit_fence", "zzz_orbit_fence"))

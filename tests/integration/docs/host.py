@@ -23,7 +23,7 @@ from tests.support.database.local import need_apt
 from tests.support.processes.waiting import wait_until
 
 _PATHS = re.compile(r"/opt/|/root/for-|/etc/(?:result-inbox|mysql|nginx|systemd)\b")
-_SOURCES = ("pyproject.toml", "README.md", "LICENSE", "schema.sql", "orbit", "receiver")
+_SOURCES = ("pyproject.toml", "README.md", "LICENSE", "schema.sql", "orbit", "receiver", "receiver_alembic.py")
 
 
 def debian_program(package: str, path: str) -> tuple[str, ...]:

@@ -42,7 +42,7 @@ async def test_the_webhook_in_django_books_a_payment_once_and_bounds_its_wait(em
 
 
 async def test_the_webhook_in_fastapi_books_a_payment_once(empty_project):
-    commands, _ = PAGE.blocks("Set up")
+    (commands,) = PAGE.blocks("Set up")
     variable, command = re.fullmatch(r"export (\w+)=\S+\nreceiver (.*)\n", commands).groups()
     await empty_project.run(*RECEIVER, *command.split(), **{variable: empty_project.dsn.render()})
     empty_project.connect("aiomysql")

@@ -6,8 +6,6 @@ import re
 from textwrap import indent
 
 import pytest
-from alembic.autogenerate import compare_metadata
-from alembic.migration import MigrationContext
 from sqlalchemy import NullPool, create_engine
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import sessionmaker
@@ -16,7 +14,7 @@ from receiver import first_time
 from tests.integration.docs.test_first_time import check_webhook
 from tests.support.database.admin import session, sql
 from tests.support.django_once.site import UNFINISHED
-from tests.support.payments.files.models import Base, Payment
+from tests.support.payments.files.models import Payment
 from tests.support.payments.project import PAGE, REFERENCE, WITH_WORKER, empty_project, project, view_with  # noqa: F401
 from tests.support.payments.servers import serving
 from tests.support.processes.waiting import SANDBOX_START_S, eventually
@@ -200,23 +198,3 @@ async def test_two_tests_can_share_an_id(empty_project, database, has_mistake):
     async with project.running("-m", "pytest", "test_shop.py", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1") as process:
         await process.wait()
     assert ("1 failed, 1 passed" if has_mistake else "2 passed") in project.lines("log")[-1]
-
-
-class Autogenerate:
-    """Takes the place of `context` in an env.py, and asks Alembic which tables it would drop."""
-
-    def configure(self, connection, target_metadata, **options):
-        changes = compare_metadata(
-            MigrationContext.configure(connection, opts=options | {"compare_type": False}), target_metadata
-        )
-        self.dropped = [change[1].name for change in changes if change[0] == "remove_table"]
-
-
-def test_alembic_keeps_the_tables(engine):
-    _, recipe = PAGE.blocks("Set up")
-    context = Autogenerate()
-    with engine.connect() as connection:
-        context.configure(connection, Base.metadata)
-        assert "receiver_messages" in context.dropped
-        exec(recipe, {"context": context, "connection": connection, "Base": Base})
-    assert context.dropped == []

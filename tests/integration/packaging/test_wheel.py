@@ -140,7 +140,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Wheel:
 @pytest.mark.medium
 def test_it_holds_every_file_of_both_packages_and_nothing_else(wheel: Wheel) -> None:
     tracked = subprocess.run(
-        ["git", "ls-files", "--cached", "--others", "--exclude-standard", "orbit", "receiver"],
+        ["git", "ls-files", "--cached", "--others", "--exclude-standard", "orbit", "receiver", "receiver_alembic.py"],
         cwd=ROOT,
         check=True,
         capture_output=True,

@@ -65,5 +65,5 @@ def test_the_image_runs_as_a_user_without_a_shell_and_copies_only_what_the_wheel
     assert re.search(r"^USER \d+:\d+$", text, re.MULTILINE)
     assert 'ENTRYPOINT ["receiver"]' in text
     kept = {line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines() if line.startswith("!")}
-    assert {"pyproject.toml", "requirements.lock", "schema.sql", "orbit", "receiver"} <= kept
+    assert {"pyproject.toml", "requirements.lock", "schema.sql", "orbit", "receiver", "receiver_alembic.py"} <= kept
     assert all((ROOT / name).exists() for name in kept)

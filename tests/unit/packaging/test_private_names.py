@@ -23,6 +23,7 @@ OF_LIBRARIES = {
         _get_server_information _host _next_seq_id _open_connection _open_unix_connection _port _read_packet
         _read_query_result _read_rowdata_packet _reader _request_authentication _result _secure _ssl_context
         _process_auth _server_auth_plugin _unix_socket _writer""",
+    "alembic.autogenerate.api": "_name_filters",
     "asyncio.base_events": "_default_executor",
     "asyncio.selector_events": "_close_self_pipe _make_self_pipe _selector _ssock",
     "asyncio.tasks": "_done_callback",

@@ -10,12 +10,19 @@ import sys
 from pathlib import Path
 
 import orbit.server
+from orbit.protocol import embedded
+from orbit.server.records import fence
 from orbit.server.records.layout import PREFIX, VARIABLE
 from orbit.server.records.tables import metadata
 
 ROOT = Path(orbit.server.__file__).parent
 NAMES = "|".join(["alembic_version", *(name.removeprefix(PREFIX) for name in metadata.tables)])
 WRITTEN_OUT = re.compile(rf"(?:FROM|JOIN|INTO|(?<!KEY )UPDATE|TABLE)\s+(?:{NAMES})\b|^(?:{NAMES}) (?:AS|FORCE)\b")
+
+
+def test_the_list_of_embedded_tables_is_complete() -> None:
+    """Alembic's autogenerate would drop a table that it lacks."""
+    assert {fence.FIRST, fence.LAST, *(PREFIX + name for name in NAMES.split("|"))} == embedded.TABLES
 
 
 def test_no_sql_text_writes_out_the_name_of_a_table() -> None:
