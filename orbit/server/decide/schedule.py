@@ -66,13 +66,22 @@ def columns_of(request: DeclareSchedule, payload: Value, limits: Limits) -> dict
     }
 
 
+def name_in(key: str) -> str | None:
+    """Return the schedule's name in a key of the form NAME@TIME, which an occurrence has. Any other key gives None."""
+    name, _, time = key.partition("@")
+    if not time:
+        return None
+    try:
+        parse_time(time, "")
+    except InvalidValue:
+        return None
+    return name
+
+
 def check_run_key(key: str) -> None:
     """Raise InvalidValue for a key with which an extra task would pass for an occurrence."""
-    try:
-        parse_time(key.partition("@")[2], "")
-    except InvalidValue:
-        return
-    raise InvalidValue("Idempotency-Key", "must not have the form NAME@TIME, which is the key of an occurrence")
+    if name_in(key) is not None:
+        raise InvalidValue("Idempotency-Key", "must not have the form NAME@TIME, which is the key of an occurrence")
 
 
 def rule_of(row: Mapping[str, Any]) -> Rule:

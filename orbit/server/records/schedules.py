@@ -57,6 +57,14 @@ TASK_STATES: Final = compile_statement(
     .where(tasks.c.task_id.in_(bindparam("task_ids", expanding=True)))
 )
 """Not a part of LOCK_FREE, whose snapshot could be older than the task that a locked row names."""
+OCCURRENCES: Final = compile_statement(
+    select(tasks.c.operation_key, tasks.c.application_id, tasks.c.handler, tasks.c.task_id)
+    .with_hint(tasks, "FORCE INDEX (ix_tasks_key)", "mysql")
+    .where(tasks.c.operation_key.in_(bindparam("keys", expanding=True)), same(tasks, "queue_id"))
+    .where(tasks.c.retry_of.is_(None))
+)
+"""The tasks with the keys of these occurrences. Whoever writes one holds the lock of its schedule."""
+PAYLOAD: Final = compile_statement(select(tasks.c.payload).where(same(tasks, "task_id")))
 POSTPONE: Final = compile_statement(
     update(schedules)
     .where(_S.schedule_id == bindparam("id"), _S.due_at <= NOW)

@@ -1,8 +1,8 @@
 """Turn due occurrences into tasks. Every node does this; they skip each other's locked rows.
 
 The ledger creates a task in the transaction that moves its schedule on, so after any failure both have happened or
-neither. This needs no receipt. So nobody can block an occurrence by using its key first, and queues can have schedules
-of the same name.
+neither. This needs no receipt, so queues can have schedules of the same name. An occurrence that already has a task
+gets no second one; see `services.tasks.backfill`.
 """
 
 from __future__ import annotations
@@ -171,13 +171,11 @@ async def _take_turns(
     busy = await open_tasks(tx, rows)
     # Tasks of the same time are started in the order of their ids.
     task_ids = sorted(new_ids(_BATCH), reverse=True)
-    turns: list[decide.Turn] = []
-    size = walked = 0
-    for row in sorted(rows, key=lambda schedule: schedule["due_at"]):
-        room = min(len(task_ids), 1 + (_BATCH_BYTES - size) // row["template_bytes"])
-        if room <= 0 or walked >= decide.WALK:
-            break
-        turn = decide.turn(row, ledger.now, busy_since=busy.get(row["last_task_id"]), room=room)
+    turns = list(_turns_that_fit(rows, ledger.now, busy))
+    keys = [_key_of(row, planned) for row, turn in turns for planned in turn.run]
+    found = await tx.fetch(sql.OCCURRENCES, {"queue_id": queue_id, "keys": keys}) if keys else ()
+    backfills = {(key, application_id, handler): task_id for key, application_id, handler, task_id in found}
+    for row, turn in turns:
         changed = {
             "schedule_id": row["schedule_id"],
             "next_at": turn.next_at,
@@ -188,14 +186,34 @@ async def _take_turns(
             "skipped_overlap": row["skipped_overlap"] + turn.overlap,
         }
         for planned in turn.run:
-            task = await ledger.create(task_of(row, f"{row['name']}@{format_time(planned)}", task_ids.pop()))
-            changed |= {"last_task_id": task["task_id"], "last_run_at": planned}
-            ledger.wake_queue()
+            key = _key_of(row, planned)
+            if (task_id := backfills.get((key, row["application_id"], row["handler"]))) is None:
+                task_id = task_ids.pop()
+                await ledger.create(task_of(row, key, task_id))
+                ledger.wake_queue()
+            changed |= {"last_task_id": task_id, "last_run_at": planned}
         ledger.batch.add(sql.UPDATE, changed)
-        turns.append(turn)
+    return [turn for _, turn in turns]
+
+
+def _turns_that_fit(
+    rows: Sequence[Mapping[str, Any]], now: datetime, busy: Mapping[str, datetime]
+) -> Iterator[tuple[Mapping[str, Any], decide.Turn]]:
+    """Yield the schedules that one transaction has room for, the longest due first, each with its turn."""
+    count = size = walked = 0
+    for row in sorted(rows, key=lambda schedule: schedule["due_at"]):
+        room = min(_BATCH - count, 1 + (_BATCH_BYTES - size) // row["template_bytes"])
+        if room <= 0 or walked >= decide.WALK:
+            return
+        turn = decide.turn(row, now, busy_since=busy.get(row["last_task_id"]), room=room)
+        yield row, turn
+        count += len(turn.run)
         size += len(turn.run) * row["template_bytes"]
         walked += turn.walked
-    return turns
+
+
+def _key_of(row: Mapping[str, Any], planned: datetime) -> str:
+    return f"{row['name']}@{format_time(planned)}"
 
 
 async def open_tasks(tx: Transaction, rows: Sequence[Mapping[str, Any]]) -> dict[str, datetime]:

@@ -12,10 +12,12 @@ from orbit.protocol.errors import ApiError
 from orbit.protocol.http import submission
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_ids
+from orbit.server.decide import schedule
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
 from orbit.server.services.access import check_queue
 from orbit.server.services.caller import Caller
 from orbit.server.services.operations import Operation, Seen, find, receipts, repeated, same_content, settle
+from orbit.server.services.tasks import backfill
 from orbit.server.services.workers import claim_step, new_tasks
 
 if TYPE_CHECKING:
@@ -67,6 +69,8 @@ async def submit(
         if stored is None:
             raise refusal
         return stored
+    if (schedule_name := schedule.name_in(operation_key)) is not None:
+        return await backfill.accept(platform, new.operation, new.task, schedule_name)
     written: TaskRow | None = None
 
     async def accept() -> None:
@@ -92,8 +96,9 @@ async def submit_many(
     """
     first: dict[str, int] = {}
     for number, (operation_key, checked) in enumerate(asked):
-        # The others are submitted alone, after these: they are refused, or the same as an earlier one.
-        if checked.request.queue_id == caller.queue_id and submission.refusal_if_new(checked.request) is None:
+        # The others are submitted alone, after these: they are refused, backfills, or the same as an earlier one.
+        is_valid = checked.request.queue_id == caller.queue_id and submission.refusal_if_new(checked.request) is None
+        if is_valid and schedule.name_in(operation_key) is None:
             first.setdefault(operation_key, number)
     together = list(first.values())
     # Tasks of the same time are started in the order of their ids.

@@ -132,7 +132,7 @@ async def test_a_wrong_definition_is_refused_with_its_field(api: Api) -> None:
     assert (await show(api, "new"))["code"] == "NOT_FOUND"
 
 
-async def test_catching_up_takes_several_transactions_and_no_key_is_in_its_way(node: Node, api: Api) -> None:
+async def test_catching_up_takes_several_transactions_and_ignores_another_handler(node: Node, api: Api) -> None:
     made = await declare(api, catch_up="ALL", catch_up_limit=300, overlap="ALLOW")
     first = datetime.fromisoformat(made.json()["next_at"])
     expected = [f"report@{format_time(first - back * HOUR)}" for back in range(300, 0, -1)]
@@ -140,6 +140,29 @@ async def test_catching_up_takes_several_transactions_and_no_key_is_in_its_way(n
     await let_pass(node, api, 9_000)
     assert await keys(node, api) == [*expected, expected[-1]]
     assert (await show(api))["skipped"] == {"missed": 8_700, "overlap": 0}
+
+
+async def test_an_occurrence_has_one_task_whether_its_backfill_comes_first_or_last(node: Node, api: Api) -> None:
+    made = await declare(api, catch_up="ALL", overlap="ALLOW")
+    first = datetime.fromisoformat(made.json()["next_at"])
+    expected = [f"report@{format_time(first - back * HOUR)}" for back in (4, 3, 2, 1)]
+    backfill = await api.submit(expected[0])
+    assert backfill.status_code == 201, backfill.text
+    await let_pass(node, api, 4)
+    again = (await api.submit(expected[3])).json()
+    await api.submit_many((expected[1], api.task()), (expected[2], api.task()))
+    assert await keys(node, api) == expected
+    assert (again["created"], again["task"]["task_id"]) == (False, (await show(api))["last_task_id"])
+    assert (await api.submit(expected[3], payload="other")).json()["code"] == "IDEMPOTENCY_CONFLICT"
+
+
+@pytest.mark.long
+async def test_backfills_that_race_with_their_schedule_double_nothing(node: Node, api: Api) -> None:
+    made = await declare(api, catch_up="ALL", catch_up_limit=100, overlap="ALLOW")
+    first = datetime.fromisoformat(made.json()["next_at"])
+    expected = [f"report@{format_time(first - back * HOUR)}" for back in range(60, 0, -1)]
+    await asyncio.gather(*map(api.submit, expected[:30]), let_pass(node, api, 60), *map(api.submit, expected[30:]))
+    assert await keys(node, api) == expected
 
 
 async def test_an_open_task_skips_occurrences_but_one_that_ended_or_is_gone_does_not(node: Node, api: Api) -> None:
@@ -151,6 +174,8 @@ async def test_an_open_task_skips_occurrences_but_one_that_ended_or_is_gone_does
     await api.cancel(ran[1].json()["task"]["task_id"])
     await let_pass(node, api, 1)
     await rows(node, "UPDATE schedules SET last_task_id = REPEAT('0', 32) WHERE queue_id = :id", id=api.queue_id)
+    # Moving the schedule back brings the same time again.
+    await rows(node, "UPDATE tasks SET operation_key = task_id WHERE queue_id = :id", id=api.queue_id)
     await let_pass(node, api, 1)
     assert len(await keys(node, api)) == 3
     assert (await show(api))["skipped"] == {"missed": 0, "overlap": 1}
