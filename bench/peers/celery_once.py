@@ -30,7 +30,7 @@ def credit(path: str, batch: int, number: int) -> None:
     """Insert one row, and note the time of its COMMIT in a file."""
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO credits (batch, number) VALUES (%s, %s)", [batch, number])
-    transaction.on_commit(partial(note_start, path, number))
+    transaction.on_commit(partial(note_start, path, number), robust=True)
 
 
 def _credit_if_new(path: str, batch: int, number: int) -> None:

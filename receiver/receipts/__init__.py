@@ -7,6 +7,7 @@ with several transactions gives each a key, and each is then called a step.
 first_time/      `first_time`, the same rule in a transaction that the application begins and commits
 decorator        `once` itself, which decides whether a call needs a receipt
 call             one call with a receipt: skip it, commit it, or repeat it
+callbacks        records whether a call's `on_commit` callbacks have finished
 stale_sessions   kills the MySQL session of an earlier attempt that still locks a receipt
 content          no I/O: the digest of the argument `content`, which detects a key that is reused for other data
 notes            the note, a second row beside a receipt, with that digest and the name of the function

@@ -57,6 +57,10 @@ class AtomicTransaction:
         return has_transaction(self.connection)
 
     @property
+    def has_required_hooks(self) -> bool:
+        return not all(robust for *_, robust in self._hooks)
+
+    @property
     def is_broken(self) -> bool:
         return bool(self.connection.needs_rollback) and not self.wants_rollback
 
@@ -129,7 +133,7 @@ class AtomicTransaction:
         atomic.__exit__(None, None, None)
 
     def run_commit_hooks(self) -> None:
-        self.connection.run_on_commit = self._hooks
+        self.connection.run_on_commit = self._hooks.copy()  # Django empties it
         self.connection.run_and_clear_commit_hooks()
 
     def roll_back(self, *, reconnect: bool = False) -> None:

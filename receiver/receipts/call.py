@@ -28,6 +28,7 @@ from orbit.sdk.usercode.functions import called, close, is_awaitable
 from receiver.core.handler.encryption_scope import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
+from receiver.receipts.callbacks import CallbackRecord
 from receiver.receipts.functions import identity_of
 from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.lost_value import lost_value
@@ -103,6 +104,8 @@ class OnceCall:
         self._step = receipts.step_of(self._run.scope, self._key)
         self._parameters = self._run.columns | {"step": self._step, "value": None} | note.columns(self._step)
         self._stored_note = NO_NOTE
+        self._callbacks = CallbackRecord(self._run, self._transaction, self._step)
+        self._has_unfinished_callbacks = False
 
     def call_or_skip(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the function's value, from a call that has committed now or in an earlier attempt."""
@@ -114,7 +117,11 @@ class OnceCall:
         if self._keyed_function is not None:
             self._added_keys.called_with_key.add(self._keyed_function)
         cache = self._run.receipt_cache
-        if self._key and (cached_value := cache.value_of(self._step)) is not None:
+        if (
+            self._key
+            and (cached_value := cache.value_of(self._step)) is not None
+            and not self._callbacks.is_open_in_cache
+        ):
             # Notes are in the receipts' table, and their `step` begins with a hyphen. The cache is filled in the order
             # of `step`, so it gets them before any receipt. If it has this receipt but no note, then none was stored.
             if self._note.content is not None:
@@ -146,6 +153,8 @@ class OnceCall:
         if self._keyless_function is not None:
             KeylessCalls.of(self._run).note_commit(self._keyless_function)
         self._transaction.run_commit_hooks()
+        if self._transaction.has_required_hooks:
+            self._callbacks.finish()
         return self._last_result.value
 
     def _commit_within_attempt(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
@@ -246,6 +255,8 @@ class OnceCall:
             # If `prepare_commit` fails inside one of Celery's signals, the signal catches the error, so `is_broken` is
             # checked again below.
             self._transaction.prepare_commit()
+        if not self._transaction.is_broken and self._transaction.has_required_hooks:
+            self._callbacks.insert()
         # MySQL rolls back after a deadlock even if the function catches the error. What it has written since then is
         # another transaction, which has no receipt. STORE_VALUE, an UPDATE of our receipt, then finds no row.
         row = self._parameters | {"value": stored.text}
@@ -339,7 +350,8 @@ class OnceCall:
                 self._transaction.execute(receipts.INSERT, self._entry)
             return None
         # Still in the transaction, so that no proxy sends these queries to a replica.
-        (row,) = self._transaction.fetch(receipts.READ, self._parameters)
+        steps = self._parameters | {"callbacks_step": receipts.callbacks_step_of(self._step)}
+        row, *callback_rows = self._transaction.fetch(receipts.READ_WITH_CALLBACKS, steps)
         if has_note:
             note_row = self._parameters | {"step": receipts.note_step_of(self._step)}
             for *_, text in self._transaction.fetch(receipts.READ, note_row):
@@ -352,6 +364,7 @@ class OnceCall:
                 self._transaction.roll_back()  # frees the lock on the shared receipt
                 self._transaction.begin()
                 return self._insert_receipt()
+        self._has_unfinished_callbacks = any(self._callbacks.needs_review(value) for *_, value in callback_rows)
         self._run.receipt_cache.load(self._receipts_of_other_attempts())
         return receipt
 
@@ -382,6 +395,8 @@ class OnceCall:
             self._added_keys.accounted_for.add(self._keyed_function)
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
         self._run.require_same_content(self._stored_note.content, self._note.content, description)
+        if self._has_unfinished_callbacks:
+            raise self._callbacks.stop_for_review(name_of(self._function))
         try:
             return values.load(stored_value, self._function)
         except values.Unreadable as error:

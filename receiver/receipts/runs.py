@@ -12,7 +12,7 @@ outcome even if the task catches it.
 - WorkerInterrupted: the worker has interrupted the child process that runs the task.
 - Stopped: the attempt may not go on for any other reason, as after losing its lease, and its effect is unknown.
 - Conflict: a call has other content than the one that an earlier attempt has committed.
-- AmbiguousCall: no recorded fact says whether an earlier attempt has done a call's work.
+- AmbiguousCall: no recorded fact says whether an earlier attempt has done a call's work, or that of its callbacks.
 """
 
 from __future__ import annotations

@@ -57,6 +57,7 @@ class SessionTransaction:
     """
 
     wants_rollback = False  # SQLAlchemy has nothing like Django's `set_rollback`
+    has_required_hooks = False  # listeners run before the real COMMIT, so their failure rolls the call back
     advice_if_open = (
         "commit or roll back the session first, read a streamed result to its end, and do not pass a session yourself"
     )

@@ -25,6 +25,10 @@ class Transaction(Protocol):
         """Whether the application has already opened a transaction itself, which `once` must not commit or end."""
 
     @property
+    def has_required_hooks(self) -> bool:
+        """After `prepare_commit`: whether `run_commit_hooks` has a callback whose failure the application minds."""
+
+    @property
     def is_broken(self) -> bool:
         """Whether the function has caught an error after which the transaction must not commit."""
 

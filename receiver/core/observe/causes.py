@@ -46,6 +46,11 @@ _NEW_KEY_ADVICE: Final = (
     " resolve it as succeeded. Otherwise, let the open tasks finish that have run it with the key, because they would"
     " repeat its work. Then deploy it without that key, and retry."
 )
+_CALLBACKS: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) with unfinished on_commit")
+_CALLBACKS_ADVICE: Final = (
+    "{function} has committed, but its on_commit callbacks have not finished. Do what they have left undone, and retry"
+    " the task, which then goes on without them."
+)
 _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
 
@@ -57,5 +62,7 @@ def explain_cause(cause: str) -> str:
         return _AMBIGUOUS_CALL_ADVICE.format_map(call.groupdict())
     if call := _NEW_KEY.match(cause):
         return _NEW_KEY_ADVICE.format_map(call.groupdict())
+    if call := _CALLBACKS.match(cause):
+        return _CALLBACKS_ADVICE.format_map(call.groupdict())
     code = cause.partition(" at ")[0]
     return _MEANINGS.get(code) or ("Its process has ended while it ran." if _CRASH_CODE.fullmatch(code) else "")

@@ -16,6 +16,9 @@ A receipt can have a *note*, by which a later attempt checks that it is making t
 written by the same INSERT. It can have the function's name, and the digest of `content`, an optional argument with the
 data that the call works on. A receipt's `step` is hexadecimal, and a note's begins with a hyphen, which sorts before
 all digits. So IS_RECEIPT can exclude the notes.
+
+If callbacks follow the COMMIT, a further row says whether they have finished; see `receiver.receipts.callbacks`. Its
+`step` begins with a plus sign, which also sorts before all digits.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -44,7 +47,13 @@ STORE_VALUE: Final = (
     f"UPDATE receiver_receipts SET value = %(value)s WHERE {_WHERE_STEP}"
     " AND attempt_id = %(attempt_id)s AND value IS NULL"
 )
+SET_CALLBACKS: Final = f"UPDATE receiver_receipts SET value = %(value)s WHERE {_WHERE_STEP}"
 READ: Final = f"SELECT attempt_id, session_id, value FROM receiver_receipts WHERE {_WHERE_STEP}"
+READ_WITH_CALLBACKS: Final = (
+    f"SELECT attempt_id, session_id, value FROM receiver_receipts WHERE {_WHERE_HISTORY}"
+    " AND step IN (%(step)s, %(callbacks_step)s) ORDER BY step DESC"
+)
+"""The receipt comes first."""
 READ_LOCKING: Final = (
     f"SELECT step, attempt_id, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step IN (%(step)s,"
     " %(note_step)s) FOR SHARE"
@@ -92,6 +101,10 @@ def step_of(scope: str, key: str) -> str:
 
 def note_step_of(step: str) -> str:
     return f"-{step[1:]}"
+
+
+def callbacks_step_of(step: str) -> str:
+    return f"+{step[1:]}"
 
 
 def keyless_notes_pattern(shared_step: str) -> str:

@@ -104,7 +104,7 @@ def test_a_whole_task_is_repeated_without_any_option_and_returns_its_stored_valu
     @task(autoretry_for=(KeyError,))
     @once
     def credit():
-        transaction.on_commit(crash_first)
+        transaction.on_commit(crash_first, robust=True)
         return [write("a"), Decimal("1.10")]
 
     result = credit.delay()
@@ -144,7 +144,7 @@ def test_a_replacement_the_steps_of_a_chain_and_the_items_of_chunks_have_their_o
     @once
     def note(word):
         if word == "e":
-            transaction.on_commit(crash_first)
+            transaction.on_commit(crash_first, robust=True)
         write(word)
 
     @task(bind=True)
@@ -283,7 +283,7 @@ def test_tasks_commit_with_the_call_also_those_of_delay_on_commit(in_task, task)
     note = task()(write)
 
     def send(prefix, *, fails):
-        transaction.on_commit(crash_first)
+        transaction.on_commit(crash_first, robust=True)
         note.delay(f"{prefix} at once")
         note.delay_on_commit(f"{prefix} on commit")
         assert not fails
@@ -305,6 +305,42 @@ def test_a_failing_callback_does_not_repeat_the_call(in_task):
     with pytest.raises(DatabaseError):
         in_task(once(work))
     assert words() == ["a"]
+
+
+@pytest.mark.parametrize("error", [KeyError, SystemExit])
+@pytest.mark.parametrize("key", [{}, {"key": 1}])
+def test_a_callback_that_has_not_finished_needs_a_review(celery, task, error, key):
+    note = task()(write)
+
+    def send():
+        if not calls:
+            calls.append(error)
+            raise error
+        note.delay("sent")
+
+    def save():
+        write("a")
+        transaction.on_commit(send)
+
+    @task(acks_late=True, autoretry_for=(KeyError,), default_retry_delay=0)
+    def work():
+        once(write, key="first")("first")  # its skip fills the cache
+        once(save, **key)()
+        write("rest")
+
+    calls = []
+    work.delay()
+    assert ("NEEDS_REVIEW" in run(celery), words(), calls) == (True, ["a", "first"], [error])
+
+
+def test_a_callback_that_has_finished_needs_no_review_and_runs_once(in_task):
+    def work():
+        for number in range(2):
+            once(transaction.on_commit, key=number)(lambda: write("called"))
+        crash_first()
+
+    in_task(work)
+    assert words() == ["called"] * 2
 
 
 def test_an_outer_call_covers_those_without_a_key(in_task):
@@ -511,7 +547,7 @@ def test_the_tasks_of_an_app_keep_their_types(app):
     @app.task("plain")
     @once
     def plain(word: Word) -> Word:
-        transaction.on_commit(crash_first)
+        transaction.on_commit(crash_first, robust=True)
         return Word(write(word.text))
 
     @app.task("async")

@@ -29,7 +29,7 @@ def write(name, step, value=0):
 
 def save(name, step=0, seconds=0):
     write(name, step)
-    transaction.on_commit(partial(points.reach, f"{name}.{step}.committed"))
+    transaction.on_commit(partial(points.reach, f"{name}.{step}.committed"), robust=True)
     points.reach(f"{name}.{step}")
     time.sleep(seconds)
     return step
@@ -56,6 +56,16 @@ def retrying(self, name):
     save(name, self.request.retries)
     if not self.request.retries:
         raise self.retry(countdown=0)
+
+
+@celery.task(name="notifying")
+def notifying(name):
+    def save_and_notify():
+        write(name, 0)
+        transaction.on_commit(partial(points.reach, f"{name}.callback"))
+
+    once(save_and_notify, key=0)()
+    once(write, key="total")(name, TOTAL)
 
 
 @celery.task(name="watched", acks_late=True)

@@ -347,6 +347,32 @@ def test_sent_tasks_commit_with_the_receipt(shop, sessions):
     assert sorted(received) == ["a", "listener"]
 
 
+@ALL
+def test_a_listener_that_raises_once_runs_in_the_retry(shop, sessions):
+    received, failures = [], [KeyError()]
+
+    @shop.task()
+    def notify():
+        received.append("sent")
+
+    def listener(_session):
+        notify.delay()
+        if failures:
+            raise failures.pop()
+
+    def save(session):
+        event.listen(session() if callable(session) else session, "after_commit", listener)
+        add(session)
+
+    @shop.task(autoretry_for=(KeyError,), default_retry_delay=0)
+    def work():
+        with sessions.opened():
+            sessions.once(save)
+
+    shop.finish(work.delay())
+    assert (shop.words(), received, failures) == ("a", ["sent"], [])
+
+
 @kinds("scoped")
 def test_only_a_joining_inside_the_function_ties_tasks_to_its_rollbacks(shop, sessions):
     received = []
