@@ -2,7 +2,6 @@
 
 body               passes the message from the worker to the receiver, and calls the body there
 exceptions         decides whether a body's exception means a retry, a failure or a bug
-unflushed          warns of changes that a body leaves in the application's own session
 eager_transaction  the transaction of an eager call
 success_listeners  finds out whether a hook or a signal needs to be told of a body's success
 """

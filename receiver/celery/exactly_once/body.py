@@ -46,6 +46,7 @@ from receiver.celery.sending.writing import defer_successors
 from receiver.celery.tracer import awaiting, errbacks
 from receiver.celery.tracer.run import COMMITTED, TracedRun
 from receiver.core.handler import hand_backs
+from receiver.core.handler.function import UserFunction
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.router import NoRoute
 from receiver.core.inbox.attempts import Retrying, attempt_of
@@ -135,7 +136,7 @@ class _BodyRun(TracedRun):
         Return the field `end` for the announcement. Return None if there is none to send, because the body has raised
         Ignore, or because it has succeeded and the caller `skips_announcement`.
         """
-        from receiver.celery.exactly_once import unflushed  # a process that only defines tasks needs no SQLAlchemy
+        from receiver.core.handler.unwritten import note_return  # a process that only defines tasks needs no SQLAlchemy
 
         task = self._task
         # A retry of the body is another delivery of the same result, so each earlier delivery counts as a retry.
@@ -151,11 +152,9 @@ class _BodyRun(TracedRun):
                 task.before_start(*self._tracer_arguments[:3])  # the task's id, args and kwargs
                 value = function(*errbacks.restore_arguments(task, self._request_dict, args), **kwargs)
                 _refuse_coroutines(value if task.name in MAP_TASKS else [value])
-                # Under `celery worker`, a success hook or signal listener might commit the body's unflushed changes.
-                # Here it runs later, in the announcement, so they are lost, and `report_unwritten` below warns. Without
-                # such a listener, Celery would drop them too, which the task may intend.
-                if success_listeners.has_listeners(task):
-                    unflushed_watch.note_return()
+                # Under `celery worker`, a hook or a listener might commit the body's unflushed changes. Here, hooks run
+                # later, and `task_postrun` has no state, so its listener may discard what it would commit there.
+                note_return(UserFunction(called_task.run).line)
                 if collecting.current_collector() is not None:
                     self._send_steps_and_store(value)
             except Exception as error:  # noqa: BLE001 - raised below
@@ -169,11 +168,7 @@ class _BodyRun(TracedRun):
         began = time.monotonic()
         # `defer_successors` drops the message that `self.retry()` sends, because the same result is delivered again
         # instead.
-        with (
-            self._propagating_first_sent(),
-            defer_successors(self._request_dict),
-            unflushed.watching() as unflushed_watch,
-        ):
+        with self._propagating_first_sent(), defer_successors(self._request_dict):
             try:
                 self._trace(body, eager=True)
             except _BodyFinished as finished:
@@ -182,7 +177,6 @@ class _BodyRun(TracedRun):
                 return None
             if error is not None:
                 raise error
-            unflushed_watch.report_unwritten(called_task, has_hooks=success_listeners.has_hooks(task))
         if skips_announcement:
             success_listeners.log_after_commit(self._request, value, time.monotonic() - began)
             return None

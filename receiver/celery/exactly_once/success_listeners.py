@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from receiver.core.inbox.calls import TransactionOutcome
 
 
-def has_hooks(task: Any) -> bool:
+def _has_hooks(task: Any) -> bool:
     return bool(trace.task_has_custom(task, "on_success") or trace.task_has_custom(task, "after_return"))
 
 
 def has_listeners(task: Any) -> bool:
     """Whether Celery's tracer would call a hook, or a signal handler, after a success of this task."""
-    if has_hooks(task) or signals.task_success.has_listeners(task):
+    if _has_hooks(task) or signals.task_success.has_listeners(task):
         return True
     handlers = signals.task_postrun._live_receivers(task)  # noqa: SLF001 - no public method says who listens
     # Celery's own handler for Django does not count. It only closes connections, and is called after the body anyway.

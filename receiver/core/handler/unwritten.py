@@ -34,7 +34,6 @@ from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.engine import is_handler_connection, is_handler_session
 from receiver.core.handler.factories import find_missing_rule
 from receiver.core.handler.guard import NotAllowed
-from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.core.handler.mistakes import JOIN
 from receiver.core.handler.watch import SERVER_AND_DATABASE, find_user_line
 
@@ -143,6 +142,11 @@ class OwnSessions:
         for session in sessions:
             self._open.pop(session, None)
 
+    def on_return(self, line: str | None) -> None:
+        for session in list(self._open):
+            if session not in self._in_background:
+                self._examine_open_session(session, line or find_user_line(self._call))
+
     async def check(self, function: UserFunction) -> None:
         """Fail the event if a session has left wrong rows. Call this when the function has returned. Safe to cancel."""
         call = self._call
@@ -165,8 +169,8 @@ class OwnSessions:
         self._refusal = self._refusal or template.format(line=find_user_line(self._call))
 
     def _examine_open_session(self, session: Session, line: str) -> None:
-        changes = self._changes_to_our_database(session)
-        self._dropped.update(dict.fromkeys(changes, line))
+        for state in self._changes_to_our_database(session):
+            self._dropped.setdefault(state, line)
 
     def _changes(self, session: Session) -> list[InstanceState[Any]]:
         # `dirty` also has objects that were set to the values they had.
@@ -213,10 +217,7 @@ class _Flushes:
 
 
 def _is_exempt(call: CallScope) -> bool:
-    if call.joins:
-        return False
-    # The body of a Celery task may drop changes as under `celery worker`; see `receiver.celery.exactly_once.unflushed`.
-    return call.mistakes.accept_outside_writes or handed_back_versions(call.event) in CELERY_BODIES
+    return call.mistakes.accept_outside_writes and not call.joins
 
 
 def _mysql_bind(session: Session, mapper: Mapper[Any]) -> Engine | Connection | None:
@@ -235,6 +236,12 @@ def _needs_event_loop(session: Session, changes: list[InstanceState[Any]]) -> bo
 def _current() -> OwnSessions | None:
     call = active_call()
     return None if call is None else call.context.get(_OWN_SESSIONS)
+
+
+def note_return(line: str | None) -> None:
+    """Count the changes that are unwritten now, even if a later clean-up discards them. This can block."""
+    if sessions := _current():
+        sessions.on_return(line)
 
 
 @cache

@@ -3,11 +3,10 @@
 from asyncio import to_thread
 
 import pytest
-from celery import Task, signals
+from celery import signals
 from sqlalchemy import text
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 
-from receiver.testing import HandlerWarning
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 from tests.support.receiver.fixtures.manual_examples import engine_of
 
@@ -24,54 +23,50 @@ class Note(Base):
     said: Mapped[str]
 
 
-async def test_a_body_commits_and_only_changes_that_wait_for_a_hook_are_reported(site, monkeypatch, caplog, recwarn):
-    for signal in (signals.task_success, signals.task_postrun):  # the modules of other tests have connected some
-        monkeypatch.setattr(signal, "receivers", [])
-    session = scoped_session(sessionmaker(engine_of(site.shop.run_dsn)))
+@pytest.fixture
+def session(site, monkeypatch):
+    monkeypatch.setattr(signals.task_postrun, "receivers", [])  # the modules of other tests have connected some
+    return scoped_session(sessionmaker(engine_of(site.shop.run_dsn)))
 
-    class Committing(Task):
-        def after_return(self, *_):
-            session.commit()
+
+@pytest.mark.parametrize(
+    "cleanup", [None, *(pytest.param(name, marks=pytest.mark.long) for name in ("remove", "rollback", "in the body"))]
+)
+async def test_a_body_that_leaves_unflushed_changes_commits_nothing(site, session, cleanup):
+    if cleanup in {"remove", "rollback"}:
+        signals.task_postrun.connect(lambda **_: getattr(session, cleanup)(), weak=False)
+
+    def leaves(tx=None):
+        session.add(Note(said="lost"))
+        tx.session.add(Note(said="half of the work"))
+        if cleanup == "in the body":
             session.remove()
 
+    with pytest.raises(Exception, match=f"unwritten changes at {__file__}"):
+        await site.value(site.task(leaves, exactly_once=True).s())
+    assert await site.shop.notes() == []
+
+
+async def test_a_body_can_discard_its_changes(site, session):
     def discards(tx=None):
         session.add(Note(said="discarded"))
         session.rollback()
         tx.session.add(Note(said="kept"))
-        session.session_factory().add(Note(said="out of any hook's reach"))
+
+    await site.value(site.task(discards, exactly_once=True).s())
+    assert await site.shop.notes() == [(None, "kept")]
+
+
+@pytest.mark.long
+async def test_unflushed_changes_can_be_accepted(site, session, monkeypatch):
+    monkeypatch.setenv("RECEIVER_ACCEPT_OUTSIDE_WRITES", "1")
 
     def leaves(tx=None):
         session.add(Note(said="lost"))
         tx.session.add(Note(said="kept"))
 
-    await site.value(site.task(discards, exactly_once=True, base=Committing).s())
     await site.value(site.task(leaves, exactly_once=True).s())
-    assert HandlerWarning not in [warning.category for warning in recwarn]
-    with pytest.warns(HandlerWarning) as reports:
-        await site.value(site.task(leaves, exactly_once=True, base=Committing).s())
-    assert f"{__file__}:{leaves.__code__.co_firstlineno}" in str(reports.pop(HandlerWarning).message)
-    assert "once(session=" in caplog.text
-    assert await site.shop.notes() == [(None, "kept")] * 3
-
-
-async def test_changes_that_a_signal_discards_only_cause_a_warning(site, monkeypatch, caplog):
-    monkeypatch.setattr(signals.task_postrun, "receivers", [])
-    session = scoped_session(sessionmaker(engine_of(site.shop.run_dsn)))
-    signals.task_postrun.connect(lambda **_: session.remove(), weak=False)
-
-    class Reporting(Task):
-        def on_success(self, *_):
-            pass
-
-    def abandons(tx=None):
-        session.add(Note(said="abandoned"))
-        tx.session.add(Note(said="kept"))
-
-    for base in (Task, Reporting):
-        task = site.task(abandons, exactly_once=True, base=base)
-        await site.value(task.s())
-        assert f"{task.name} has left changes" in caplog.text
-    assert await site.shop.notes() == [(None, "kept")] * 2
+    assert await site.shop.notes() == [(None, "kept")]
 
 
 async def test_an_eager_body_gets_a_transaction(make_site):
