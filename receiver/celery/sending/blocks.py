@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from threading import get_ident
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from receiver.receipts.deferred_tasks import is_deferring_tasks
+
+if TYPE_CHECKING:
+    from receiver.outbox.records.inserts import CompanionWrite
 
 
 @dataclass(slots=True)
@@ -19,6 +23,8 @@ class BlockExit:
     """
 
     has_raised: bool = False
+    is_in_doubt: bool = False
+    """Whether the request has failed without an exception in the block. Its tasks then need a real commit."""
 
 
 @dataclass(slots=True)
@@ -35,7 +41,8 @@ class Block:
     is_inside_once: bool = field(default_factory=is_deferring_tasks)
     """Whether the block began inside a function with `@once(session=...)`, which holds tasks back until its commit."""
     has_sent: bool = False
-    has_committed: bool = False
+    committed_ids: set[int] = field(default_factory=set)
+    """The `id` of each session and connection that has committed inside the block."""
     has_warned_of_eager: bool = False
     block_exit: BlockExit = field(default_factory=BlockExit)
     cancelled_in_thread: int | None = None
@@ -57,23 +64,35 @@ class Block:
         if is_cancelled:
             self.cancelled_in_thread = get_ident()
             # That thread has seen no exception. So the tasks that it sends from now on get a warning if they are lost.
-            self.block_exit = BlockExit()
+            self.block_exit = BlockExit(is_in_doubt=True)
         else:
             self.find_session = None
 
 
 class SentTask:
-    """A task that was sent in a block, with what the module `uncommitted` needs to warn if it is never committed.
+    """A task that was sent in a block, with what is needed to send it or to warn if no commit follows.
 
-    A pooled connection keeps this object, so it must not refer to the session. `follows_commit` says that the task was
-    sent after a commit in the block. Its loss then gets a warning even if the block ends with an exception.
+    A pooled connection keeps this object, so it must not refer to the session. Statements that only serve other tasks
+    have no `name`. `follows_commit` says that the task was sent after the session has committed in the block.
     """
 
-    def __init__(self, name: str, block: Block, follows_commit: bool) -> None:
-        self.name, self.block_exit, self.follows_commit = name, block.block_exit, follows_commit
+    def __init__(
+        self, name: str | None, row: dict[str, Any] | None, before: Sequence[CompanionWrite], block: Block, joined: Any
+    ) -> None:
+        self.name, self.row, self.before, self.block_exit = name, row, before, block.block_exit
+        self.follows_commit = id(getattr(joined, "sync_session", joined)) in block.committed_ids
+        self.handled_error_id = id(sys.exception())
 
 
 INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block", default=None)
+
+
+def note_commit(joined: object) -> None:
+    """Note that the tasks which the caller's blocks send from now on may belong to rows that are committed."""
+    block = INNERMOST.get()
+    while block is not None:
+        block.committed_ids.add(id(joined))
+        block = block.outer
 
 
 def current_block() -> Block | None:

@@ -35,13 +35,11 @@ from receiver.celery.sending import blocks, sessions, uncommitted
 from receiver.core.handler.current import CURRENT_CALL
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
 
     from sqlalchemy import Connection
     from sqlalchemy.engine import ExceptionContext
     from sqlalchemy.orm import SessionTransaction
-
-    from receiver.outbox.records.inserts import CompanionWrite
 
 
 _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
@@ -49,9 +47,7 @@ _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has
 
 @dataclass(slots=True)
 class _DeferredTask:
-    row: dict[str, Any] | None
-    before: Sequence[CompanionWrite]
-    task: blocks.SentTask | None
+    task: blocks.SentTask
     sent_depth: int
     written_depth: int = 0
 
@@ -70,6 +66,8 @@ class _TransactionState:
         self.ended_by: object = None
         """The greenlet that runs the listeners after the real COMMIT or ROLLBACK, or None until then."""
         self.is_savepoint_ending = False
+        self.has_begun_for_task = False
+        self.is_closing = False
         self.is_writing = False
         self.failed_depth: int | None = None
         """The depth at which a write has failed, until that is rolled back."""
@@ -104,46 +102,86 @@ _BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_TransactionState]]] = W
 """`_on_error` needs the states by connection, because its event names no session."""
 
 
-def send(
-    session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
-) -> None:
+def send(session: Any, task: blocks.SentTask) -> None:
     """Write a task through the session, now or at its commit. Raises what the session raises."""
     if isinstance(session, AsyncSession):
-        _defer(session.sync_session, row, before, task)
+        _defer(session.sync_session, task)
     elif CURRENT_CALL.get() is not None:
         # The receiver commits a result function's transaction without any event of SQLAlchemy, so there is no event to
         # wait for.
-        sessions.write(session, row, before)
+        sessions.write(session, task.row, task.before)
     elif _is_ending(session):
-        _defer(session, row, before, task)
+        _defer(session, task)
     else:
-        result = sessions.write(session, row, before)
-        if task is not None and hasattr(result, "connection"):  # a sharded session's result names no connection
+        result = sessions.write(session, task.row, task.before)
+        if hasattr(result, "connection"):  # a sharded session's result names no connection
             uncommitted.watch(session, result.connection, task)
 
 
-def _is_ending(session: Any) -> bool:
+def tasks_of(session: Session) -> list[blocks.SentTask]:
+    """Return the deferred tasks of a session's transaction, unless that is ending or can only be rolled back."""
+    state = _find_state(session)
+    if state is None or state.failed_depth is not None or _is_ending(session):
+        return []
+    return _tasks_in([*state.written, *state.waiting])
+
+
+def take_waiting(session: Session) -> list[blocks.SentTask]:
+    """Return the tasks that are not written yet. The session's commit will no longer write them."""
+    if (state := _find_state(session)) is None:
+        return []
+    waiting, state.waiting = state.waiting, deque()
+    return _tasks_in(waiting)
+
+
+def forget(session: Session) -> None:
+    if (state := _find_state(session)) is not None:
+        state.roll_back(0)
+
+
+def has_begun_for_task(session: Session) -> bool:
+    return (state := _find_state(session)) is not None and state.has_begun_for_task
+
+
+def note_closing(session: Session) -> None:
+    if (state := _find_state(session)) is not None:
+        state.is_closing = True
+
+
+def is_closing(session: Session) -> bool:
+    return (state := _find_state(session)) is not None and state.is_closing
+
+
+def log_unconfirmed(tasks: Iterable[blocks.SentTask], error: BaseException) -> None:
+    names = ", ".join(sorted({task.name for task in tasks if task.name}))
+    _standard_log.error("The outbox has not confirmed %s: %s", names, type(error).__name__)
+
+
+def _find_state(session: Any) -> _TransactionState | None:
     # A proxy of a session passes `isinstance`, but may allow no weak reference.
-    state = _BY_SESSION.get(session) if issubclass(type(session), Session) else None
+    return _BY_SESSION.get(session) if issubclass(type(session), Session) else None
+
+
+def _is_ending(session: Any) -> bool:
+    state = _find_state(session)
     return state is not None and (state.ended_by is not None or state.is_savepoint_ending)
 
 
-def _defer(
-    session: Session, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
-) -> None:
+def _defer(session: Session, task: blocks.SentTask) -> None:
     state = _state_of(session)
     # A listener of `after_commit` or `after_rollback` has no transaction left to join, so its task commits by itself.
     if state.ended_by is getcurrent():
-        sessions.commit_after_transaction(session, state.connections, [(row, before)])
+        sessions.commit_after_transaction(session, state.connections, [(task.row, task.before)])
         return
     if state.ended_by is None and not session.in_transaction():
         if not session.autobegin:
             session.connection()  # raises SQLAlchemy's own error
         session.begin()  # this takes no connection; without it, a rollback would send no event
+        state.has_begun_for_task = True
     depth = _depth_of(session.get_nested_transaction())
     if state.is_savepoint_ending:  # the task belongs to the transaction around that savepoint
         depth = max(depth - 1, 0)
-    state.waiting.append(_DeferredTask(row, before, task, sent_depth=depth))
+    state.waiting.append(_DeferredTask(task, sent_depth=depth))
     if state.committer is getcurrent() and not state.is_savepoint_ending:
         _write_waiting(session, state)
 
@@ -164,7 +202,7 @@ def _write_waiting(session: Session, state: _TransactionState) -> None:
             entry = state.waiting.popleft()
             entry.written_depth = depth
             state.written.append(entry)
-            sessions.write(session, entry.row, entry.before)
+            sessions.write(session, entry.task.row, entry.task.before)
     except BaseException:
         state.failed_depth = depth
         raise
@@ -177,15 +215,12 @@ def _commit_late_tasks(session: Session, state: _TransactionState) -> None:
 
     An error is only logged. If it were raised, the application would believe that its own COMMIT had failed.
     """
-    while entries := list(state.waiting):
+    while tasks := _tasks_in(state.waiting):
         try:
-            sessions.commit_after_transaction(
-                session, state.connections, [(entry.row, entry.before) for entry in entries]
-            )
+            sessions.commit_after_transaction(session, state.connections, [(task.row, task.before) for task in tasks])
         except SQLAlchemyError as error:
-            names = ", ".join(sorted({task.name for task in _tasks_in(entries)}))
-            _standard_log.error("The outbox has not confirmed %s: %s", names, type(error).__name__)
-        for _ in entries:
+            log_unconfirmed(tasks, error)
+        for _ in tasks:
             state.waiting.popleft()
 
 
@@ -198,7 +233,7 @@ def _depth_of(transaction: SessionTransaction | None) -> int:
 
 
 def _tasks_in(entries: Iterable[_DeferredTask]) -> list[blocks.SentTask]:
-    return [entry.task for entry in entries if entry.task is not None]
+    return [entry.task for entry in entries]
 
 
 def listen() -> None:
@@ -238,9 +273,7 @@ def _after_commit(session: Session) -> None:
         state.is_savepoint_ending = True
         return
     state.ended_by = getcurrent()
-    if (block := blocks.current_block()) is not None:
-        # A task that this `joining` block sends from now on may belong to the rows that were just committed.
-        block.has_committed = True
+    blocks.note_commit(session)
 
 
 def _after_rollback(session: Session) -> None:

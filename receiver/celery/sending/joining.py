@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import scoped_session
 
-from receiver.celery.sending import blocks, deferred, pools
+from receiver.celery.sending import blocks, deferred, leftovers, pools
 from receiver.core.handler.current import CURRENT_CALL
 
 if TYPE_CHECKING:
@@ -35,12 +35,16 @@ _USE_RUN_SYNC: Final = (
 _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
 
 deferred.listen()
+leftovers.install()
 # The transport does this too, but kombu may only load it when senders are already waiting.
 pools.grow_on_demand()
 
 
 def joining(session: Session | Connection | AsyncSession | scoped_session[Any] | async_scoped_session[Any]) -> _Joining:
     """Let the tasks that a block or a decorated function sends commit with a session or connection of SQLAlchemy.
+
+    Tasks that no commit follows are sent when the session closes, unless it has other uncommitted writes, or ends by an
+    exception. If they were sent after a commit in the block, they are sent as soon as the block ends.
 
     With an async session, sending does no I/O: the session's next commit writes the tasks, and fails if it cannot.
     """
@@ -59,8 +63,33 @@ class _Joining:
     def __enter__(self) -> None:
         self._block = blocks.Block(_make_session_finder(self._session), blocks.current_block())
         self._token = blocks.INNERMOST.set(self._block)
+        if CURRENT_CALL.get() is None:
+            leftovers.follow_commits(self._session)
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        try:
+            if error_type is None and self._block.has_sent:
+                leftovers.follow_flask_request(self._block.block_exit)
+                leftovers.send_at_end_of_block(self._session_after_commit())
+        except BaseException as error:
+            error_type = type(error)
+            raise
+        finally:
+            self._end(error_type)
+
+    def _session_after_commit(self) -> object:
+        """Return the block's session if it may have tasks that follow a commit, and otherwise None."""
+        block = self._block
+        if not (block.has_sent and block.committed_ids and block.find_session):
+            return None
+        # In a result function and in `once`, the real transaction is not the session's to end.
+        if block.is_inside_once or CURRENT_CALL.get() is not None:
+            return None
+        with suppress(RuntimeError):  # the session's scope, such as Flask's app context, has ended inside the block
+            return block.find_session()
+        return None
+
+    def _end(self, error_type: type[BaseException] | None) -> None:
         self._block.end(has_raised=error_type is not None, is_cancelled=error_type is CancelledError)
         try:
             blocks.INNERMOST.reset(self._token)
@@ -80,8 +109,12 @@ class _Joining:
 
         @wraps(function)
         async def call_async(*arguments: Any, **options: Any) -> Any:
-            with _Joining(self._session):
-                return await function(*arguments, **options)
+            joining = _Joining(self._session)
+            with joining:
+                value = await function(*arguments, **options)
+                if isinstance(session := joining._session_after_commit(), AsyncSession):
+                    await session.run_sync(leftovers.send_at_end_of_block)
+                return value
 
         return cast("F", call_async if inspect.iscoroutinefunction(function) else call)
 

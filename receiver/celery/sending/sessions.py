@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.celery.database import database_variables
+from receiver.celery.sending.transactions import FOR_TASK
 from receiver.core.config.names import DSN_VARIABLE
 from receiver.core.handler.binds import bind_for_write
 from receiver.core.handler.current import CURRENT_CALL
@@ -82,11 +83,11 @@ class _ConnectionExecutor:
         return connection.execute(statement, **options)
 
 
-def _execute(session: Any, statement: Any, **options: Any) -> Any:
+def _execute(session: Any, statement: Any, execution_options: Mapping[str, Any] | None = None) -> Any:
     """Execute a statement with the session's flushes. A routing session would take ours for a read."""
     if isinstance(session, Session) and (primary := _bind_only_for_flushes(session, statement)) is not None:
         session = session.connection(bind_arguments={"bind": primary})
-    return session.execute(statement, **options)
+    return session.execute(statement, execution_options={FOR_TASK: True, **(execution_options or {})})
 
 
 def _bind_only_for_flushes(session: Session, statement: Any) -> Engine | Connection | None:

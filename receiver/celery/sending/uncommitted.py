@@ -1,6 +1,7 @@
 """Warn when a Celery task is lost because its session or connection was closed without a commit or a rollback.
 
-An explicit rollback is intended, and gets no warning.
+That happens if its transaction also has uncommitted rows; `leftovers` sends the other tasks. An explicit rollback is
+intended, and gets no warning.
 
 A connection sends the event `rollback` both for `rollback()` and for `close()`. What follows tells the two apart:
 
@@ -34,8 +35,8 @@ if TYPE_CHECKING:
 
 _INFO_KEY: Final = "receiver.celery.sending.uncommitted"
 _WARNING: Final = (
-    "Not sent: %s. The session or connection of joining() was closed without commit(). Call .delay() before the"
-    " commit, or outside of joining()."
+    "Not sent: %s. The session or connection of joining() ended without commit(), after a failure or with other"
+    " uncommitted work. Call commit() to keep all of it, or rollback() to drop it."
 )
 
 _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
@@ -52,7 +53,7 @@ def warn_of(tasks: Iterable[SentTask]) -> None:
     names = set()
     for task in tasks:
         is_rollback_intended = is_raising or task.block_exit.has_raised
-        if task.follows_commit or not is_rollback_intended:
+        if task.name and (task.follows_commit or not is_rollback_intended):
             names.add(task.name)
     if names:
         _standard_log.warning(_WARNING, ", ".join(sorted(names)))
@@ -67,6 +68,7 @@ class _UncommittedTasks:
 
     def __init__(self, connection: Connection) -> None:
         self.sent: list[SentTask] = []
+        self.is_joined_directly = False
         self.saw_rollback_event = False
         self._savepoints: list[int] = []
         """How many tasks there were when each open savepoint began."""
@@ -112,6 +114,22 @@ def watch(joined: Session | Connection, connection: Connection, task: SentTask) 
     # The listeners below only get the session or the pool's entry, so they find the tasks in the `info` of these.
     tasks = joined.info[_INFO_KEY] = connection.info[_INFO_KEY] = _BY_CONNECTION[connection]
     tasks.sent.append(task)
+    tasks.is_joined_directly = joined is connection
+
+
+def tasks_on(connection: Connection) -> list[SentTask]:
+    tasks = _BY_CONNECTION.get(connection)
+    return [] if tasks is None or tasks.saw_rollback_event else list(tasks.sent)
+
+
+def is_joined_directly(connection: Connection) -> bool:
+    """Whether `joining` was given the connection itself, and not a session that uses it."""
+    return connection in _BY_CONNECTION and _BY_CONNECTION[connection].is_joined_directly
+
+
+def forget(connection: Connection) -> None:
+    if (tasks := _BY_CONNECTION.get(connection)) is not None:
+        tasks.forget()
 
 
 @event.listens_for(Session, "after_rollback")

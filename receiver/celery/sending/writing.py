@@ -187,7 +187,8 @@ def write_row(
         from receiver.celery.sending import deferred
 
         block.has_sent = True
-        deferred.send(find_session(), row, before, blocks.SentTask(name, block, block.has_committed) if name else None)
+        session = find_session()
+        deferred.send(session, blocks.SentTask(name, row, before, block, session))
         return
     if transactional and is_deferring_tasks():
         from receiver.celery.sending import sessions

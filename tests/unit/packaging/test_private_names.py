@@ -58,7 +58,7 @@ OF_LIBRARIES = {
         _requires_alias_for_on_duplicate_key _support_default_function _support_float_cast""",
     "sqlalchemy.engine.base": "_has_events",
     "sqlalchemy.engine.default": "_type_memos",
-    "sqlalchemy.orm.session": "_Session__binds _autoflush _connection_for_bind _flushing _prepare_impl",
+    "sqlalchemy.orm.session": "_Session__binds _autoflush _connection_for_bind _connections _flushing _prepare_impl",
     "sqlalchemy.pool.base": "_close_special",
     "sqlalchemy.sql.dml": "_multi_values _post_values_clause",
     "sqlalchemy.sql.selectable": "_for_update_arg",

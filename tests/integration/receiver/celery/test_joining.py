@@ -63,6 +63,11 @@ def in_savepoints(joined):
         raise KeyError
 
 
+def beside_another_write(joined):
+    joined.execute(text("INSERT INTO notes (said) VALUES ('uncommitted')"))
+    in_savepoints(joined)
+
+
 def named(caplog):
     """Return the tasks that each warning names."""
     texts = [one.getMessage() for one in caplog.records if (one.name, one.levelname) == ("receiver.celery", "WARNING")]
@@ -70,7 +75,7 @@ def named(caplog):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_only_a_close_without_commit_rollback_or_exception_names_its_tasks(shop, caplog, kind):
+async def test_a_close_only_drops_tasks_with_other_writes_and_names_them(shop, caplog, kind):
     def send(story):
         joined = KINDS[kind](engine_of(shop.run_dsn))
         try:
@@ -83,10 +88,11 @@ async def test_only_a_close_without_commit_rollback_or_exception_names_its_tasks
         (rolled_back, [], 0),
         (rolled_back_and_read, [], 0),
         (with_an_exception, [], 0),
-        (in_savepoints, [["jobs.add"]], 0),
-        (to_another_queue, [["jobs.add"]], 0),
-        (after_the_commit, [["jobs.add"]], 1),
-        (before_the_first_statement, [], 2),
+        (beside_another_write, [["jobs.add"]], 0),
+        (in_savepoints, [], 1),
+        (to_another_queue, [], 2),
+        (after_the_commit, [], 4),
+        (before_the_first_statement, [], 5),
     ):
         caplog.clear()
         with suppress(KeyError):

@@ -278,7 +278,7 @@ async def test_senders_without_a_transaction_share_ten_connections(site, monkeyp
 
 
 @pytest.mark.long
-async def test_a_task_that_no_commit_follows_is_named(site, engine, caplog):
+async def test_a_task_that_is_dropped_with_other_changes_is_named(site, engine, caplog):
     for commits, raises, warnings in ((False, False, 1), (False, True, 0), (True, False, 1), (True, True, 1)):
         caplog.clear()
         async with AsyncSession(engine) as session:
@@ -286,6 +286,7 @@ async def test_a_task_that_no_commit_follows_is_named(site, engine, caplog):
                 if commits:
                     await session.commit()
                 site.echo.delay(1)
+                session.add(Order(id=1))
                 if raises:
                     raise KeyError
         assert [site.echo.name in message for message in logged(caplog)] == [True] * warnings
