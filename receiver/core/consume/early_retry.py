@@ -191,12 +191,17 @@ class EarlyRetry:
 
     @watched("early retries")
     async def _keep_probing_causes(self, is_held_back: Callable[[], bool]) -> Never:
-        """Periodically try one failed event of each cause, and bring Orbit's discards and ours into line."""
+        """Periodically try one failed event of each cause, and bring Orbit's discards and ours into line.
+
+        This also erases the exceptions of events that are stored by now.
+        """
         has_failures = True
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
             if is_held_back():
                 continue
+            with suppress(DatabaseError):  # a delivery's transaction knows nothing of the quarantine
+                await self._quarantine.erase_failures(with_discarded=False)
             try:
                 # Only ask Orbit if there may be failures: the last round found some, or the quarantine, which all
                 # processes write to, has open entries.

@@ -56,6 +56,7 @@ async def retry_in_queue(
     # An entry that was refused as invalid has the digest of its raw text, which can differ from the parsed event's.
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)
+    await quarantine.erase_failure(delivery_id)
     return applied
 
 

@@ -20,7 +20,7 @@ from receiver.core.inbox.outcome import Outcome
 from receiver.core.quarantine.failure import Failure
 from receiver.core.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
 from receiver.core.records import failures, quarantine, retries, view_sql
-from receiver.core.records.access import LONG_AGO, RowReader, keyset_pages
+from receiver.core.records.access import LONG_AGO, RowReader, execute_each, keyset_pages
 from receiver.core.records.previous_release import both_forms
 from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
 
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from receiver.core.quarantine.refusal import RefusedEvent
 
 CALL_S: Final = 5.0
+
+_ERASED_TOGETHER: Final = 100
 
 _BODY_MARK: Final = f'"{marker.KEY}":'
 """A text that occurs in the result event of each `exactly_once` task. Other events can have it too."""
@@ -256,6 +258,19 @@ class Quarantine:
         """Return the exception behind an entry's cause, or None if none is stored. Show it only on request."""
         rows = await self._fetch(failures.READ, delivery_id=delivery_id)
         return Failure(*rows[0]) if rows else None
+
+    async def erase_failure(self, delivery_id: str) -> None:
+        """Erase an entry's exception if its event is stored. The message is the user's data, and has done its job."""
+        await self._erase_failures(await self._fetch(failures.REPAIRED_DELIVERY, delivery_id=delivery_id))
+
+    async def erase_failures(self, *, with_discarded: bool) -> None:
+        """Like `erase_failure`, for all entries. Those that were once discarded can be too many for a periodic call."""
+        while rows := await self._fetch(failures.REPAIRED, with_discarded=with_discarded, most=_ERASED_TOGETHER):
+            await self._erase_failures(rows)
+
+    async def _erase_failures(self, rows: Sequence[Sequence[Any]]) -> None:
+        if rows:
+            await self.lane.run(partial(execute_each, statement=failures.ERASE, rows=rows), budget_s=CALL_S)
 
     async def read_states(self, delivery_ids: Collection[str]) -> dict[str, QuarantineState]:
         return {

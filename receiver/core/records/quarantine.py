@@ -73,13 +73,13 @@ class QuarantinedIds(NamedTuple):
 
 _FROM_SCOPE: Final = "FROM receiver_quarantine AS q WHERE $scope"
 _WHERE_DELIVERY: Final = "WHERE $scope AND delivery_id = $delivery_id"
-_IS_STORED: Final = (
+IS_STORED: Final = (
     "EXISTS (SELECT 1 FROM receiver_inbox AS i WHERE i.consumer_name = q.consumer_name AND i.queue_id = q.queue_id"
     " AND i.event_id = q.event_id AND i.event_sha256 = q.event_sha256)"
 )
-_IS_OPEN: Final = f"discarded_at IS NULL AND NOT {_IS_STORED}"
+_IS_OPEN: Final = f"discarded_at IS NULL AND NOT {IS_STORED}"
 _FROM_OPEN: Final = f"{_FROM_SCOPE} AND {_IS_OPEN}"
-_STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
+_STATE: Final = f"IF({IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
 # The start of the event's JSON, from which lists take the task's `handler` and `key`. The members of the JSON are
 # sorted, so these two come before `labels`, `occurred_at`, and any of the user's data.
 _EVENT_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
@@ -109,7 +109,7 @@ RECORD_REPEAT: Final = sql(
 )
 COUNT: Final = sql(f"SELECT COUNT(*) {_FROM_SCOPE} AND discarded_at IS NULL")
 FIND_REUSABLE: Final = sql(
-    f"SELECT delivery_id {_FROM_SCOPE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
+    f"SELECT delivery_id {_FROM_SCOPE} AND discarded_at IS NULL AND {IS_STORED} ORDER BY last_seen_at LIMIT 1"
 )
 REUSE: Final = sql(
     "UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0,"
@@ -132,7 +132,7 @@ ADD: Final = Statement(
 LIST: Final = sql(f"SELECT {_COLUMNS} {_FROM_RECENT} {_OPEN_AND_NEWEST_FIRST}")
 WAITING: Final = sql(f"SELECT {_COLUMNS} {_FROM_ENTRIES} AND {_IS_OPEN} {_OPEN_AND_NEWEST_FIRST}")
 SEARCH: Final = sql(
-    f"SELECT {_COLUMNS} {_FROM_RECENT} AND NOT {_IS_STORED}"
+    f"SELECT {_COLUMNS} {_FROM_RECENT} AND NOT {IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_EVENT_HEAD})) {_OPEN_AND_NEWEST_FIRST}"
 )
 """`$member` is a piece of JSON, such as `"key":"order-17"`."""
@@ -147,7 +147,7 @@ OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id 
 its event is stored, so a discard means that it has not run, and may have to be reported to Celery as a failure.
 """
 UNSTORED: Final = sql(
-    f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_ENTRIES} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
+    f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_ENTRIES} AND delivery_id IN ($ids) AND NOT {IS_STORED}"
 )
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
 EVENT_IDS: Final = sql(f"SELECT delivery_id, event_id {_FROM_SCOPE} AND delivery_id IN ($ids) AND event_id IS NOT NULL")
@@ -170,11 +170,11 @@ DISCARDED: Final = sql(f"SELECT event_id {_FROM_SCOPE} AND discarded_at IS NOT N
 MAX_DISCARDED_COUNTED: Final = 2 * MAX_EVENTS
 COUNT_DISCARDED: Final = sql(
     f"SELECT COUNT(*) FROM (SELECT /*+ INDEX(q by_state) */ 1 {_FROM_SCOPE} AND discarded_at >= $since"
-    f" AND NOT {_IS_STORED} LIMIT {MAX_DISCARDED_COUNTED}) AS counted"
+    f" AND NOT {IS_STORED} LIMIT {MAX_DISCARDED_COUNTED}) AS counted"
 )
 DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
-    f" AND NOT {_IS_STORED}"
+    f" AND NOT {IS_STORED}"
 )
 EVER_DISCARDED: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
@@ -192,7 +192,7 @@ LAST_DISCARDED: Final = sql(
     f"SELECT discarded_at, {_COLUMNS} {_FROM_ENTRIES} AND discarded_at IS NOT NULL"
     " AND (NOT $only_requested OR pending = 1)"
     " AND ($at IS NULL OR discarded_at < $at OR discarded_at = $at AND delivery_id < $after)"
-    f" AND NOT {_IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
+    f" AND NOT {IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
 )
 _SMALL_BYTES: Final = 8192
 OUTLINES: Final = sql(
@@ -208,6 +208,6 @@ a Celery task. Then only the message's arguments, the outcome and the return val
 """
 TAKE_OVER: Final = sql(
     "UPDATE IGNORE receiver_quarantine AS q SET consumer_name = $name WHERE consumer_name IN ($others)"
-    f" AND queue_id = $queue_id AND NOT {_IS_STORED}"
+    f" AND queue_id = $queue_id AND NOT {IS_STORED}"
 )
 """After a receiver was renamed to `$name`, move the unstored events of its earlier names, `$others`, to it."""

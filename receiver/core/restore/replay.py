@@ -246,6 +246,8 @@ class Replay:
                 group.create_task(store())
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
+        if not dry_run:
+            await self._quarantine.erase_failures(with_discarded=True)
         for feature in () if dry_run else features.installed():
             held, changed = await feature.after_replay(self._client, self._side_lanes)
             self.counts.held_tasks += held

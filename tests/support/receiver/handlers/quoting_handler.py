@@ -17,5 +17,9 @@ async def changed(_transaction, _event):
     raise ValueError("still wrong")
 
 
+async def repaired(_transaction, _event):
+    pass
+
+
 async def dies(_transaction, _event):
     os.kill(os.getpid(), signal.SIGKILL)

@@ -91,6 +91,43 @@ async def test_a_retry_replaces_the_exception_of_a_replay(ran, with_handler, api
     assert (retried.code, second.objects[0]["message"]) == (1, "still wrong")
 
 
+async def messages(receiver):
+    return str(await receiver.sql("SELECT message, traceback FROM receiver_failures"))
+
+
+@pytest.mark.parametrize(
+    "repair",
+    [
+        ["quarantine retry $id"],
+        pytest.param(["quarantine discard $id", "quarantine retry $id --include-discarded"], marks=pytest.mark.long),
+        pytest.param(["replay --all"], marks=pytest.mark.long),
+    ],
+    ids=["retry", "retry after a discard", "replay"],
+)
+async def test_a_repair_erases_the_exception(ran, with_handler, api, receiver, platform_dsn, subscription_id, repair):
+    await cancelled_task(api)
+    await sql(platform_dsn, "UPDATE deliveries SET state = 'ACKED' WHERE subscription_id = %s", subscription_id)
+    (delivery,) = await deliveries(platform_dsn, subscription_id)
+    await ran("replay --all", variables=with_handler("on_result"))
+    assert "no rate" in await messages(receiver)
+    commands = [command.replace("$id", delivery["delivery_id"]) for command in repair]
+    answers = await ran(*commands, variables=with_handler("repaired"))
+    assert [answer.code for answer in answers] == [0] * len(commands), answers
+    assert "no rate" not in await messages(receiver)
+
+
+@pytest.mark.long
+async def test_a_later_delivery_erases_the_exception(with_handler, api, receiver):
+    await cancelled_task(api)
+    async with ReceiverProcess("consume", variables=with_handler("on_result")) as broken:
+        await eventually(lambda: messages(receiver), lambda stored: "no rate" in stored)
+        broken.send(signal.SIGTERM)
+        await broken.ended()
+    async with ReceiverProcess("consume", variables=with_handler("repaired")) as repaired:
+        await repaired.logged(outcome("applied"))
+        await eventually(lambda: messages(receiver), lambda stored: "no rate" not in stored)
+
+
 async def test_a_start_after_a_kill_reports_the_leases(with_handler, api, platform_dsn, subscription_id):
     await cancelled_task(api)
     async with ReceiverProcess("consume", variables=with_handler("dies")) as killed:
