@@ -32,8 +32,10 @@ from orbit.sdk.submission import json_of
 from orbit.sdk.usercode.functions import is_pending
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.core.handler.encryption_scope import EncryptionScope, use_encryption_scope
+from receiver.core.handler.guard import Advice
 from receiver.encryption.cipher import Damaged, argument_digests, decrypt, encrypt, key_id_of
 from receiver.encryption.keys import KEYS_SETTING, read_keys
+from receiver.encryption.logs import conceal_in_logs
 from receiver.flows.outcome import TaskOutcome, build_result
 from receiver.outbox.keys import canonical_arguments
 from receiver.outbox.records.inserts import DIGEST_LABEL
@@ -52,6 +54,10 @@ class _Payload(msgspec.Struct):
 
 
 _decode_payload: Final = msgspec.json.Decoder(_Payload).decode
+
+
+class EncryptedOptionMissing(InvalidConfiguration):
+    """A task must say whether it is encrypted. The log of an encrypted sender may show only this class and the line."""
 
 
 class PerKeyHandlers:
@@ -89,6 +95,17 @@ def encrypt_submission(name: str, payload: object, key: str, options: Options) -
     text = _canonical_json(payload)
     labels = {**(options.get("labels") or {}), DIGEST_LABEL: argument_digests(key, canonical_arguments(name, text))}
     return _as_stored(encrypt(text), options | {"labels": labels})
+
+
+def refuse_keyed_task(name: str) -> EncryptedOptionMissing:
+    """Return the error for a task without the option `encrypted`, which code with decrypted data sends with a key."""
+    reason = (
+        f"task {name} is sent with a key by code that has encrypted data; define it with encrypted=True, or with"
+        " encrypted=False if its payload may be stored in plain text"
+    )
+    error = EncryptedOptionMissing(reason)
+    error.add_note(Advice(reason))  # the receiver logs this, but no message
+    return error
 
 
 def encrypt_schedule(plain: Mapping[str, Any]) -> dict[str, Any]:
@@ -143,6 +160,7 @@ def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
 
     The function runs in an encrypted `EncryptionScope`, so that the tasks which it sends are encrypted too.
     """
+    conceal_in_logs()
 
     def call(payload: msgspec.Raw, context: TaskContext) -> object:
         plain = read_payload(handler, bytes(payload), context.labels)

@@ -250,7 +250,7 @@ class Task(Generic[T, R, F]):
             payload = None
         check_payload(self.name, self._base_handler, payload)
         self._check_exactly_once(options)
-        is_encrypted = should_encrypt(self.name, self._encrypted) or self._inherits_encryption(key)
+        is_encrypted = should_encrypt(self.name, self._encrypted) or self._inherits_encryption(payload, key)
         key = generate_key(self.name) if key is None else key
         base_handler = self._base_handler
         if is_encrypted:
@@ -260,16 +260,22 @@ class Task(Generic[T, R, F]):
             exactly_once.check_payload_fits(self.name, exactly_once.versions_of(base_handler), payload)
         return payload, key, options
 
-    def _inherits_encryption(self, key: str | None) -> bool:
+    def _inherits_encryption(self, payload: object, key: str | None) -> bool:
         """Whether to encrypt a task without the option `encrypted`, because its sender has got decrypted data.
 
         That sender is a running task or result function, which could otherwise pass a secret on in plain text.
 
-        This does not apply if the application has chosen the idempotency key. Other code could submit the same key
-        unencrypted, and the outbox would refuse the second of the two as a different task. The backend for
-        `django.tasks` (DJANGO_TASK_HANDLER) also passes a key, but one that we have made.
+        Raises InvalidConfiguration for a payload with an idempotency key of the application. Other code could submit
+        the same key unencrypted, and the outbox would refuse the second of the two as a different task. The backend
+        for `django.tasks` (DJANGO_TASK_HANDLER) also passes a key, but one that we have made.
         """
-        return self._encrypted is None and (key is None or self.name == DJANGO_TASK_HANDLER) and has_decrypted()
+        if self._encrypted is not None or not has_decrypted():
+            return False
+        if key is None or self.name == DJANGO_TASK_HANDLER:
+            return True
+        if payload is None:
+            return False
+        raise encrypted.refuse_keyed_task(self.name)
 
     def _result_readers(self) -> list[Decoder]:
         """Return a decoder for each type as which this task's result is read.

@@ -18,6 +18,7 @@ from kombu.transport.virtual.base import queue_declare_ok_t
 from orbit.runtime.advice import as_typed
 from orbit.sdk.runner.current import reraising_interruption
 from receiver.celery.apps import find_sending_app
+from receiver.celery.beat.names import conceal_names_in_log
 from receiver.celery.control.declared import Declared
 from receiver.celery.messages import first_sent
 from receiver.celery.messages.conversion import Message, step_id_of
@@ -42,6 +43,7 @@ _NO_REDIS_CLIENT: Final = (
 _CANNOT_PURGE: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
 
 pools.grow_on_demand()
+conceal_names_in_log()  # a scheduler connects before it logs its first run
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types

@@ -5,5 +5,6 @@
 keys      reads the settings
 cipher    encrypts, decrypts, and makes the digests by which two encrypted tasks are compared
 messages  decrypts a stored message of Celery, even where Celery is not installed
+logs      keeps an encrypted task's data out of what Celery and Django log
 hooks     its part in the core's work
 """

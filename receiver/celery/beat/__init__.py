@@ -13,6 +13,7 @@ has the SQL for the lease and the schedule's entries.
 turns           leader election in the worker: acquires, renews and releases the lease
 process         the child process, and the worker's handle of it
 schedulers      imports and checks the application's scheduler class, and builds the subclass that the child runs
+names           keeps encrypted arguments out of the entries' names
 committing      the mixin that makes a scheduler commit each run
 in_table        that mixin for Celery's default scheduler, whose state it keeps in `receiver_beat`
 in_django       that mixin for django-celery-beat, which keeps its state in its own table

@@ -12,13 +12,11 @@ from typing import Any, Final
 from celery.beat import PersistentScheduler, Scheduler
 from celery.utils.imports import load_extension_class_names, symbol_by_name
 
-from orbit.protocol.encrypted import ENCRYPTED
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.celery.beat.committing import CommittingScheduler
 from receiver.celery.beat.in_table import BeatTableScheduler
 from receiver.celery.messages import encrypted
-from receiver.celery.records.beat.entries import display_name
 from receiver.django.installed import RECEIVER_APP, is_django_app_ready
 from receiver.encryption.keys import KEYS_SETTING, configured_keys
 
@@ -55,27 +53,6 @@ def require_encryption_key(celery: Any) -> None:
     needs_key = encrypted.has_encrypted_tasks(celery) or encrypted.has_encrypted_schedule_entries(celery)
     if needs_key and not configured_keys():
         raise InvalidConfiguration(f"--beat needs {KEYS_SETTING}, because the app has encrypted tasks")
-
-
-def refuse_revealing_names(celery: Any) -> None:
-    """Raise InvalidConfiguration if an entry's name contains arguments that are meant to be encrypted.
-
-    Without `name=`, `add_periodic_task` names an entry after the text of the whole call. Celery logs that name, and its
-    digest in `receiver_beat` would let somebody test a guess.
-    """
-    for name, entry in celery.conf.beat_schedule.items():
-        task, arguments = entry.get("task"), [entry.get("args"), entry.get("kwargs")]
-        # The text of a call is like `shop.charge(5)`. A chain or a group has a task such as `celery.chain`, but its
-        # text begins with the tasks in it, so any parenthesis counts there.
-        is_named_after_call = str(name).startswith(f"{task}(") or (str(task).startswith("celery.") and "(" in str(name))
-        if is_named_after_call and any(arguments):
-            option = (entry.get("options") or {}).get(ENCRYPTED)
-            # The arguments may hold signatures of encrypted tasks, which makes them secret too.
-            if encrypted.needs_encryption(celery, task, option, arguments.copy):
-                raise InvalidConfiguration(
-                    f"the name of the periodic task {display_name(name)} has its arguments, which are to be encrypted;"
-                    " call add_periodic_task with name="
-                )
 
 
 def _mixin_for(scheduler: Any) -> type[CommittingScheduler]:

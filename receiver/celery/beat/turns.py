@@ -13,7 +13,7 @@ from orbit.mysql.lane import Lane
 from orbit.runtime.logs import get_logger, importing_application
 from orbit.runtime.progress import watched
 from orbit.sdk.errors import InvalidConfiguration
-from receiver.celery.beat import schedulers
+from receiver.celery.beat import names, schedulers
 from receiver.celery.beat.process import SchedulerProcess, start_fork_server
 from receiver.celery.records.beat import lease
 from receiver.celery.records.beat.lease import LEASE_S, read_lease
@@ -45,7 +45,7 @@ class BeatRunner:
         with importing_application():
             scheduler_class = schedulers.import_scheduler(scheduler)
         schedulers.require_encryption_key(celery)
-        schedulers.refuse_revealing_names(celery)
+        names.refuse_revealing_names(celery)
         committing_class = schedulers.make_committing_class(scheduler_class)
         self._candidate = lease.Candidate(worker, schedulers.import_path_of(scheduler_class))
         try:

@@ -38,6 +38,7 @@ from receiver.core.handler.encryption_scope import (
 )
 from receiver.encryption.cipher import encrypt, key_id_of
 from receiver.encryption.keys import configured_keys, encrypts_all, should_encrypt
+from receiver.encryption.logs import conceal_in_logs
 from receiver.encryption.messages import find_ciphertext
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 @contextmanager
 def track_run(message: Message) -> Iterator[None]:
     """Surround the run of a message. If the message is encrypted, so is all that the task stores and sends."""
+    conceal_in_logs()
     # An `exactly_once` task is called as a result function, so it already has a scope. Mark that one instead of a new
     # one, because the `on_commit` callbacks that the task registers run in it after this block, and may send tasks too.
     scope_of_call = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
@@ -83,6 +85,7 @@ def track_eager_call(celery: Any, task_name: str, call_option: object, signature
 
     The call is not added to `_RUNS_OF_PROCESS`, because in a web process the other threads serve other requests.
     """
+    conceal_in_logs()
     run = EncryptionScope(needs_encryption(celery, task_name, call_option, lambda: signatures))
     try:
         with use_encryption_scope(run):

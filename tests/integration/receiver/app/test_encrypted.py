@@ -94,12 +94,27 @@ def test_the_option_must_be_true_or_false():
         App().task("log-in", encrypted="no")(lambda: None)
 
 
-async def test_a_task_with_its_own_key_is_the_same_whether_or_not_an_encrypted_task_sends_it(shop):
+async def sent_by_an_encrypted_task(shop, *payload, **options):
+    """Return the stored requests for a task with a key, which plain code has sent first."""
     app = App()
-    report = app.task("report")(lambda payload: None)
+    report = app.task("report", **options)(lambda payload=None: None)
     log_in = app.task("log-in", encrypted=True)(lambda payload: payload)
-    log_in.on_success(lambda tx, event: tx.execute(report.statement("today", key="report")))
-    await shop.commit(report.statement("today", key="report"), log_in.statement(SECRET))
+    log_in.on_success(lambda tx, event: tx.execute(report.statement(*payload, key="report")))
+    await shop.commit(report.statement(*payload, key="report"), log_in.statement(SECRET))
     await run_tasks(app, dsn=shop.dsn)
-    rows = await shop.sql("SELECT request FROM receiver_outbox WHERE handler = 'report'")
-    assert {'"payload":"today"' in str(row["request"]) for row in rows} == {True}
+    return [str(row["request"]) for row in await shop.sql("SELECT * FROM receiver_outbox WHERE handler = 'report'")]
+
+
+async def test_an_encrypted_task_cannot_send_a_keyed_task_that_lacks_the_option(shop):
+    with pytest.raises(InvalidConfiguration, match="encrypted=True"):
+        await sent_by_an_encrypted_task(shop, "today")
+
+
+@pytest.mark.parametrize("encrypted", [True, False])
+async def test_with_the_option_a_key_is_the_same_task_for_every_sender(shop, encrypted):
+    requests = await sent_by_an_encrypted_task(shop, "today", encrypted=encrypted)
+    assert {"today" in request for request in requests} == {not encrypted}
+
+
+async def test_a_keyed_task_without_a_payload_needs_no_option(shop):
+    assert await sent_by_an_encrypted_task(shop)

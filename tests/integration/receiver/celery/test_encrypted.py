@@ -1,5 +1,6 @@
 """Encrypted tasks of Celery, with `run_tasks`. embedded/test_encrypted.py has a real worker."""
 
+import logging
 from asyncio import to_thread
 
 import pytest
@@ -34,6 +35,23 @@ async def test_a_canvas_comes_to_its_value_and_no_table_reveals_it(shop, name):
     canvas, expected = CANVASES[name](SECRET)
     assert repr(await outcome(shop, await to_thread(canvas.apply_async))) == repr(expected)
     assert await tables_with(shop.sql, SECRET) == []
+
+
+@pytest.mark.parametrize("name", ["exception", "retry and progress", "body", "exception of a body"])
+async def test_celerys_log_lines_do_not_reveal_it(shop, caplog, name):
+    caplog.set_level(logging.INFO, "celery")
+    canvas, _ = CANVASES[name](SECRET)
+    await outcome(shop, await to_thread(canvas.apply_async))
+    assert "celery.app.trace" in {record.name for record in caplog.records}
+    assert SECRET not in caplog.text + str([vars(record) for record in caplog.records])
+
+
+@pytest.mark.parametrize("tracebacks", ["0", "1"])
+async def test_the_log_has_the_stack_and_only_on_request_the_message(shop, caplog, monkeypatch, tracebacks):
+    monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", tracebacks)
+    await outcome(shop, await to_thread(jobs.refuse.delay, SECRET))
+    assert all(word in caplog.text for word in ("PermissionError", "in refuse"))
+    assert (SECRET in caplog.text) == (tracebacks == "1")
 
 
 async def test_the_failure_of_a_chord_does_not_reveal_that_of_its_member(shop):

@@ -79,11 +79,22 @@ async def test_no_table_binary_log_dump_or_page_reveals_the_secret(embedded, log
     async with after_all_tasks(embedded, secret, **variables) as (worker, client):
         assert await places_with(secret, embedded, client, log_start) == set()
         assert {said[::-1].rstrip("!") for _, said in await embedded.notes()} == {secret}
+        assert secret not in str([worker.log, worker.noise])
         (failed,) = await embedded.sql("SELECT task_id FROM orbit_tasks WHERE handler = 'secrets.refuse'")
         page = (await client.get(f"/task?id={failed['task_id']}")).text
         assert "<b>PermissionError</b>: encrypted" in page
         if sys.platform == "linux":
             assert OLD_KEY.encode() not in Path(f"/proc/{node_of(worker.pid)}/environ").read_bytes()
+
+
+async def test_a_hook_that_fails_does_not_reveal_the_secret(embedded, monkeypatch):
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", embedded.dsn.render())
+    monkeypatch.setenv(KEYS, OLD_KEY)
+    await to_thread(jobs.with_broken_hook.delay, secret := f"secret-{new_id()}")
+    async with embedded.working(app=APP, **{KEYS: OLD_KEY}) as worker:
+        await worker.logged(lambda line: line["logger"] == "py.warnings" and "fail_again" in str(line))
+        await eventually(lambda: embedded.sql(UNFINISHED), lambda rows: not rows)
+    assert secret not in str([worker.log, worker.noise])
 
 
 async def test_the_search_finds_the_secret_of_plain_tasks(embedded, log_start):

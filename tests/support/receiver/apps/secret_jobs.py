@@ -59,6 +59,15 @@ def refuse(password):
     raise PermissionError(password)
 
 
+def fail_again(_task, error, *_):
+    raise LookupError(*error.args)
+
+
+@task(encrypted=ENCRYPTED, on_failure=fail_again)
+def with_broken_hook(password):
+    raise PermissionError(password)
+
+
 @task(bind=True, encrypted=ENCRYPTED)
 def stubborn(self, password):
     self.update_state(state="PROGRESS", meta=password)
