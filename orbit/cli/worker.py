@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import click
 
+from orbit.runtime.variables import withhold_page_tokens
 from orbit.sdk import InvalidConfiguration, WorkerRunner
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.django import load_in_project
@@ -52,6 +53,7 @@ def worker(
         raise click.UsageError(f"{runner}: is not a WorkerRunner or an App")
     if (receiver := click.get_current_context().obj) is not None:
         receiver.variables(starts_node=False)  # the launcher's object adds Django's settings to the environment
+    withhold_page_tokens()
     if queues and not hasattr(found, "queues"):
         raise click.UsageError(f"{runner}: --queues is for an App, whose tasks have a queue_name")
     try:

@@ -5,6 +5,7 @@ Of this project, it imports only `orbit.network` and `orbit.files`. `.importlint
 process/                a command's standard streams, signals, event loop and exit
 shutdown                turns SIGTERM and SIGINT into a drain or a stop
 settings, address       read environment variables and HOST:PORT
+variables               the environment, with the secrets that child programs must not inherit
 output                  writes data to stdout
 advice                  writes suggested commands as their reader must type them
 logs                    logs on stderr, by structlog

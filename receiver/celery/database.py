@@ -7,7 +7,6 @@ steps commit with its outcome. So apps that name different databases are refused
 from __future__ import annotations
 
 import gc
-import os
 import sys
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
@@ -16,6 +15,7 @@ from celery._state import _get_active_apps
 
 from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError
+from orbit.runtime.variables import VARIABLES
 from receiver.core.config.names import DSN_VARIABLE, PREFIXED_URL_SETTING, URL_SETTING, dsns_from_celery
 from receiver.django.installed import is_django_app_configured
 
@@ -67,7 +67,7 @@ def database_variables() -> Mapping[str, str]:
 
     Raises SettingsError and InvalidDSN.
     """
-    variables = dsn_variable_from_celery(os.environ) or os.environ
+    variables = dsn_variable_from_celery(VARIABLES) or VARIABLES
     if not (variables.get(DSN_VARIABLE) or variables.get(f"{DSN_VARIABLE}_FILE")):
         raise SettingsError(
             DSN_VARIABLE,
@@ -82,10 +82,10 @@ def environment_for_app(celery: Any) -> dict[str, str]:
     If the database comes from the app, a command that one of our messages suggests only works with that app. So this
     makes messages say `receiver -A module:name status` instead of `receiver status`.
     """
-    dsn_variable = dsn_variable_from_celery(os.environ)
+    dsn_variable = dsn_variable_from_celery(VARIABLES)
     if dsn_variable and advice.program is None:
         advice.name_app(_import_name_of(celery))
-    return {**os.environ, **dsn_variable}
+    return {**VARIABLES, **dsn_variable}
 
 
 def _dsn_of_process() -> str | None:

@@ -5,13 +5,13 @@ Nothing here does I/O.
 
 from __future__ import annotations
 
-import os
 from typing import Final
 
 from orbit.error_numbers import NO_SUCH_TABLE
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime import advice
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk import HTTPError, InvalidResponse, SessionRefused, SubscriptionClosed, TransportError
 from orbit.terminal.lines import printable
 from receiver import features
@@ -35,7 +35,7 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
         if variable == DSN_VARIABLE and (project := features.project()):  # that usually does not set the variable
             variable = project.database_setting
         # We may have filled the variable ourselves, from a URL in Celery's settings. The user only knows that setting.
-        elif variable == DSN_VARIABLE and os.environ.get(variable) in dsns_from_celery:
+        elif variable == DSN_VARIABLE and VARIABLES.get(variable) in dsns_from_celery:
             variable = URL_SETTING
         if error.errno == NO_SUCH_TABLE:
             return (

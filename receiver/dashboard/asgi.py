@@ -26,6 +26,7 @@ from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from orbit.page.site import HEADERS
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import FORM_BYTES, FORM_S, Page
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk.greenlets import separate_loops
 from receiver.dashboard import frame
 from receiver.dashboard.csrf import FOREIGN_FORM, FormGuard
@@ -156,7 +157,7 @@ class _Dashboard:
         """
         celery = getattr(self._app, "celery", self._app)  # an App has a Celery app or None
         if celery is None:
-            return dict(os.environ)
+            return dict(VARIABLES)
         from receiver.celery.database import environment_for_app  # it needs Celery
 
         return environment_for_app(celery)

@@ -5,7 +5,6 @@ Django is only imported if the process already uses it, so this module also work
 
 from __future__ import annotations
 
-import os
 import sys
 from contextlib import suppress
 from datetime import timedelta
@@ -17,6 +16,7 @@ from urllib.parse import quote, urlencode
 from orbit.mysql.dsn import DSN, SERVER_ZONE, SessionOptions
 from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError, unless_blank
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
@@ -149,7 +149,7 @@ def project_variables() -> dict[str, str]:
 
     As for `manage.py receiver`, only Django's settings name the database.
     """
-    variables = {name: value for name, value in os.environ.items() if not name.startswith(DSN_VARIABLE)}
+    variables = {name: value for name, value in VARIABLES.items() if not name.startswith(DSN_VARIABLE)}
     return variables | from_running_django(variables)
 
 

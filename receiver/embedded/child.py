@@ -20,6 +20,7 @@ import msgspec
 
 from orbit.protocol.embedded import MODULE, Answer, CurrentDSN, Failed, Serve
 from orbit.runtime.process.pairs import private_pair
+from orbit.runtime.variables import PAGE_TOKENS
 from receiver.core.config.logins import has_login_backend, load_dsn
 from receiver.core.setup import StartRefused
 from receiver.encryption.keys import KEYS_VARIABLES
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 _STOP_TIMEOUT_S: Final = 3.0
 """The child exits sooner than this by itself, unless it is frozen."""
 _POLL_INTERVAL_S: Final = 0.1
-_PARENT_ONLY_VARIABLES: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", *KEYS_VARIABLES)
+_PARENT_ONLY_VARIABLES: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", *KEYS_VARIABLES, *PAGE_TOKENS)
 
 _sockets_to_close_in_forks: Final[WeakSet[socket.socket]] = WeakSet()
 

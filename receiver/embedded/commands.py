@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from functools import cache
 from typing import Final
 
@@ -12,6 +11,7 @@ from orbit.runtime import advice
 from orbit.runtime.logs import configured_level, log_info_as_debug
 from orbit.runtime.process.lifetime import received
 from orbit.runtime.settings import SettingsError
+from orbit.runtime.variables import VARIABLES
 from receiver.core.command.orbit_access import LONG_RUNNING_COMMANDS
 from receiver.core.settings import count_node_connections, load_max_connections
 from receiver.django.installed import has_embedded_app
@@ -29,14 +29,14 @@ def start_node(context: click.Context) -> tuple[EmbeddedNode, str] | None:
 
     Each command has one `context`, so the cache makes this happen once for each command.
     """
-    if not is_embedded(os.environ, asked_for=has_embedded_app()):
+    if not is_embedded(VARIABLES, asked_for=has_embedded_app()):
         return None
     # From now on, error messages do not send the user to Orbit's URL, credential or operator, because there is none.
     advice.embedded = True
     is_long_running = context.command.name in LONG_RUNNING_COMMANDS
     level = configured_level() if is_long_running else "WARNING"
     log_info_as_debug(*_CONNECTION_LOGGERS)
-    node = EmbeddedNode(os.environ, background=is_long_running, log_level=level, connections=_node_connection_limit())
+    node = EmbeddedNode(VARIABLES, background=is_long_running, log_level=level, connections=_node_connection_limit())
     context.find_root().call_on_close(node.stop)
     try:
         return node, node.start(give_up=received)
@@ -46,7 +46,7 @@ def start_node(context: click.Context) -> tuple[EmbeddedNode, str] | None:
 
 def _node_connection_limit() -> int:
     try:
-        return count_node_connections(load_max_connections(os.environ))
+        return count_node_connections(load_max_connections(VARIABLES))
     except SettingsError:
         # Use the default. The commands that need this setting report the error themselves, and `receiver doctor` must
         # get its node in order to list all problems.

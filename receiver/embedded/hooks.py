@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Any
 
+from orbit.runtime.variables import VARIABLES
 from receiver.core.feature import Feature
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ class Hooks(Feature):
         from receiver.embedded.access import variables_for_node
         from receiver.embedded.commands import start_node
 
-        return None if (started := start_node(context)) is None else variables_for_node(*started, os.environ)
+        return None if (started := start_node(context)) is None else variables_for_node(*started, VARIABLES)
 
     def add_services(self, services: Services) -> None:
         if services.settings.embedded and services.has_metrics:
@@ -36,6 +36,6 @@ class Hooks(Feature):
         from receiver.core.command.run import print_stderr
         from receiver.embedded import install
 
-        if install.read_embedded_queue_id(os.environ) is not None:
-            install.migrate(os.environ, check=check)
+        if install.read_embedded_queue_id(VARIABLES) is not None:
+            install.migrate(VARIABLES, check=check)
             print_stderr("the tables of the embedded Orbit have its version")

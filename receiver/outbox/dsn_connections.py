@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -12,6 +11,7 @@ import pymysql
 from orbit.mysql.connection.blocking import connect
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver.core.config.names import DSN_VARIABLE
@@ -28,7 +28,7 @@ class DSNConnections(OwnConnections):
     error = pymysql.MySQLError
     retry_on = (pymysql.MySQLError,)
 
-    def __init__(self, variables: Mapping[str, str] = os.environ) -> None:
+    def __init__(self, variables: Mapping[str, str] = VARIABLES) -> None:
         self.database = Environment(variables).secret(DSN_VARIABLE)
 
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit.runtime.output import OutputFailed, write_lines
@@ -13,6 +12,7 @@ from orbit.runtime.process.loop import run
 from orbit.runtime.process.streams import background_stderr, occupy_closed
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from orbit.runtime.task_logs import name_tasks_on_consoles
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError
 from orbit.sdk.greenlets import separate_loops
@@ -102,7 +102,7 @@ class Program:
 
         try:
             separate_loops()
-            code = run(self._main(os.environ if variables is None else variables, drain_s, late))
+            code = run(self._main(VARIABLES if variables is None else variables, drain_s, late))
         except InvalidConfiguration as error:
             say_error(str(error))
             code = 2

@@ -8,11 +8,11 @@ the next leader.
 
 from __future__ import annotations
 
-import os
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.error_numbers import DEADLOCK, LOCK_WAIT_TIMEOUT
+from orbit.runtime.variables import VARIABLES
 from receiver.core.config.logins import load_dsn
 from receiver.outbox.dsn_connections import single_connection
 from receiver.outbox.outages import is_outage
@@ -53,7 +53,7 @@ class _LazyWriter:
     def execute(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         if self.connection is None:
             opening = single_connection(
-                load_dsn(os.environ), autocommit=False, lock_s=_LOCK_TIMEOUT_S, answer_s=_ANSWER_TIMEOUT_S
+                load_dsn(VARIABLES), autocommit=False, lock_s=_LOCK_TIMEOUT_S, answer_s=_ANSWER_TIMEOUT_S
             )
             self.connection = self._stack.enter_context(opening)
             self.connection.query(SET_IDLE_TIMEOUTS)

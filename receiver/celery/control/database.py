@@ -9,7 +9,6 @@ with an event loop.
 
 from __future__ import annotations
 
-import os
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +20,7 @@ from orbit.error_numbers import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.mysql.connection.primary import is_on_primary
 from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
+from orbit.runtime.variables import VARIABLES
 from receiver.celery.control.replies import serialize_message
 from receiver.celery.database import database_variables
 from receiver.celery.records import control as table
@@ -119,7 +119,7 @@ def _dsn_of_django() -> DSN:
 
     database = connections.settings[database_alias()]
     variables = {
-        name: str(unless_blank(os.environ, name) or getattr(django_settings(), name, None) or "")
+        name: str(unless_blank(VARIABLES, name) or getattr(django_settings(), name, None) or "")
         for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE")
     }
     configured_dsn = Environment(variables).optional_secret(DSN_VARIABLE)

@@ -5,7 +5,6 @@ In a project that shows no sign of using Orbit, the command only checks what `fi
 
 from __future__ import annotations
 
-import os
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -15,6 +14,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, importing_application
 from orbit.runtime.output import write_lines
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk import OrbitClient
 from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
@@ -58,7 +58,7 @@ def _diagnose_without_orbit(*, as_json: bool) -> AsyncIterator[Check] | None:
         return next(filter(None, (feature.diagnose_without_orbit() for feature in features.installed())), None)
     except SETTINGS_ERRORS as error:
         problem = Check(
-            CheckState.FAILED, "settings", str(error), find_wrong_settings(os.environ).get(str(error), UNSET)
+            CheckState.FAILED, "settings", str(error), find_wrong_settings(VARIABLES).get(str(error), UNSET)
         )
     except DatabaseError as error:
         problem = Check(CheckState.FAILED, "server and tables", explain_error(error))
@@ -79,7 +79,7 @@ def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
             _print_check(Check(CheckState.FAILED, "settings", str(error)), as_json=as_json)
             raise SystemExit(EXIT_FAILURE) from None
         # Go on with the plain environment, so that `diagnose` reports this wrong setting together with all others.
-        return os.environ
+        return VARIABLES
 
 
 async def _print_checks(checks: AsyncIterator[Check], *, as_json: bool) -> bool:

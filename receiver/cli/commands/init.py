@@ -10,6 +10,7 @@ import click
 from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import configured_level
 from orbit.runtime.output import write_lines
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk import HTTPError
 from receiver.core.command.run import (
     connect_orbit_and_database,
@@ -45,7 +46,7 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
         from receiver.embedded import install
 
         with exit_on_error():
-            install.forget_embedded(os.environ)
+            install.forget_embedded(VARIABLES)
         write_lines("embedded=false")
         _advise("next: set ORBIT_URL and ORBIT_CREDENTIALS_FILE, and start the workers")
     elif subscribing:
@@ -74,7 +75,7 @@ def _init_embedded(*, switch: bool) -> None:
     warn_of_weak_tls(dsn)
     run_or_exit(_create_or_migrate(dsn))
     with exit_on_error():
-        install.install(os.environ, switch=switch)
+        install.install(VARIABLES, switch=switch)
     write_lines("embedded=true")
     _advise("next, run: receiver work")
 

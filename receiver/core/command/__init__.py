@@ -1,6 +1,7 @@
 """What the commands of `receiver` share, also those of features.
 
 run            reads the settings, runs a coroutine, and turns errors into messages and exit codes
+exports        makes an application's settings available to a command
 orbit_access   has an embedded Orbit started for the duration of a command
 waiting        the option --wait
 inspection     reads and formats stored events for `show`, `tail` and `quarantine`

@@ -7,11 +7,11 @@ it when the command ends.
 from __future__ import annotations
 
 import asyncio
-import os
 from typing import TYPE_CHECKING, Final
 
 import click
 
+from orbit.runtime.variables import VARIABLES
 from receiver import features
 
 if TYPE_CHECKING:
@@ -46,4 +46,4 @@ def may_start_orbit(variables: Mapping[str, str]) -> bool:
 
 def _variables_for_command(context: click.Context | None) -> Mapping[str, str]:
     started = (feature.start_orbit(context) for feature in features.in_use() if context is not None)
-    return next(filter(None, started), os.environ)
+    return next(filter(None, started), VARIABLES)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from contextlib import asynccontextmanager, contextmanager
 from functools import wraps
@@ -18,6 +17,7 @@ from orbit.runtime.logs import get_logger, importing_application
 from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.runtime.process.journal import as_error
+from orbit.runtime.variables import VARIABLES, withhold_page_tokens
 from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
 from orbit.sdk.greenlets import separate_loops
 from receiver.core.command.orbit_access import get_orbit_variables
@@ -62,11 +62,14 @@ def read_settings(loader: Callable[[Mapping[str, str]], T]) -> T:
 
     If the loader needs Orbit's address and Orbit is embedded, this starts it first.
     """
-    variables = get_orbit_variables_or_exit() if loader in {load_settings, load_consume_settings} else os.environ
+    variables = get_orbit_variables_or_exit() if loader in {load_settings, load_consume_settings} else VARIABLES
     # A loader may import the application's modules. `importing_application` takes our log handler away meanwhile,
     # because their `logging.basicConfig` would do nothing if a handler were already installed.
     with exit_on_error(), importing_application():
-        return loader(variables)
+        settings = loader(variables)
+    if loader is load_consume_settings:  # which has imported the handler
+        withhold_page_tokens()
+    return settings
 
 
 def get_orbit_variables_or_exit() -> Mapping[str, str]:

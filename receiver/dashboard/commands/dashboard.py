@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.extras import MissingExtra, needing
 from orbit.runtime.logs import get_logger
 from orbit.runtime.shutdown import shutdown_signals
+from orbit.runtime.variables import VARIABLES
 from receiver.core.command.orbit_access import may_start_orbit
 from receiver.core.command.run import EXIT_USAGE, fail, read_settings, run_or_exit
 from receiver.core.handler.call import HANDLER_VARIABLE
@@ -34,7 +34,7 @@ def dashboard_command(page: Address, *, page_buttons: bool) -> None:
 
     async def serve_until_signal() -> None:
         with shutdown_signals() as shutdown:
-            async with serve_pages(access, dict(os.environ)) as address:
+            async with serve_pages(access, dict(VARIABLES)) as address:
                 _log.info("page", url=f"http://{address}/")
                 await shutdown.drain.wait()
 

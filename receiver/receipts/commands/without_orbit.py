@@ -6,13 +6,13 @@ Orbit's settings as missing in such a project.
 
 from __future__ import annotations
 
-import os
 from typing import Final
 
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import importing_application
 from orbit.runtime.process import loop
 from orbit.runtime.settings import unless_blank
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk import InvalidConfiguration
 from receiver.core.config.retention import MESSAGES_VARIABLE
 from receiver.core.records.access import RowReader
@@ -35,7 +35,7 @@ _NEUTRAL_SETTINGS: Final = (
 
 def settings_have_orbit() -> bool:
     """Return whether any setting, even a misspelt one, is for tasks or their results. This imports Django's tasks."""
-    names = [name for name in os.environ if unless_blank(os.environ, name)]
+    names = [name for name in VARIABLES if unless_blank(VARIABLES, name)]
     if is_django_app_ready():
         names += [name for name in dir(django_settings()) if name.isupper()]
     for name in names:
@@ -65,11 +65,11 @@ def database_has_orbit() -> bool:
 
     This blocks. Raises DatabaseError, and the errors of wrong settings.
     """
-    return loop.run(_has_receiver_rows()) or has_embedded_tables(os.environ)
+    return loop.run(_has_receiver_rows()) or has_embedded_tables(VARIABLES)
 
 
 async def _has_receiver_rows() -> bool:
-    async with Lane(load_dsn(os.environ), name="receiver-doctor") as lane:
+    async with Lane(load_dsn(VARIABLES), name="receiver-doctor") as lane:
         reader = RowReader(lane, {}, CALL_TIMEOUT_S)
         # `first_time` alone needs none of these tables.
         readable = await lane.read(read_readable_tables, budget_s=CALL_TIMEOUT_S)
