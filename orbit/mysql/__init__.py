@@ -6,6 +6,7 @@ pool, abandoned                    lanes for many callers, and a limit on the se
 allowance                          a limit on the connections that several lanes keep open together
 group_commit, batch_line           commands that arrive together share one transaction
 dump_fence                         whether a dump is half loaded
+locks                              waiting until a backup has released its locks
 statement, rows, literals          statements that are compiled once and sent as text
 errors                             what an error means at each stage of a transaction
 explanations                       what an error means for an operator, and what to do about it

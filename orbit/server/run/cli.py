@@ -13,6 +13,7 @@ import click
 import uvloop
 
 from orbit.mysql.errors import DatabaseError
+from orbit.mysql.locks import outlast_locks
 from orbit.mysql.pool import LanePool
 from orbit.page.access import read_access
 from orbit.protocol.limits import KIB, Limits
@@ -173,7 +174,7 @@ async def _serve(dsn: DSN, listen: Address, watched: Watched, lanes: int, limits
     try:
         with shutdown_signals(STOP_S, _late) as shutdown:
             try:
-                if not await shutdown.unless(_check(pool, dsn)):
+                if not await shutdown.unless(outlast_locks(partial(_check, pool, dsn), _log_wait)):
                     return 0
             except (UnfitServer, UnknownSchema, DatabaseError) as error:
                 _fail(str(error))
@@ -193,6 +194,10 @@ def _fail(reason: str) -> Never:
     """End the node. The plain line is for people. Programs that read the log expect an object in each line."""
     _log.error("ended by an error", reason=reason)
     fail(reason, FAILURE)
+
+
+def _log_wait(reason: str) -> None:
+    _log.warning("waiting to start", service="database", reason=reason)
 
 
 async def _check(pool: LanePool, dsn: DSN) -> None:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, NotCommitted
+from orbit.mysql.locks import outlast_locks
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
 from orbit.runtime.retry import retry
@@ -81,7 +82,7 @@ async def consume(
 
     Raises CannotListen, StartRefused, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError
     or DatabaseError before it takes any deliveries, and OrbitError if Orbit permanently refuses this consumer. During
-    outages of Orbit or the database, and while a dump is half loaded, it waits.
+    outages of Orbit or the database, while a backup locks the tables, and while a dump is half loaded, it waits.
     """
 
     async def decide_mode() -> None:
@@ -92,7 +93,7 @@ async def consume(
         )
 
     client = OrbitClient(settings.url, settings.credentials)  # first, so that a wrong setting is not hidden by a wait
-    if not await shutdown.unless(decide_mode()):
+    if not await shutdown.unless(outlast_locks(decide_mode, _log_wait)):
         _log.info("stopped before any delivery was taken")
         return
     async with (
@@ -118,7 +119,8 @@ async def consume(
             address = await stack.enter_async_context(page(settings, client, services.monitor))
             _log.info("page", url=f"http://{address}/")
         retention = settings.retention if applies_retention else None
-        checked = await shutdown.unless(_run_startup_checks(client, settings, database, retention))
+        run_checks = partial(_run_startup_checks, client, settings, database, retention)
+        checked = await shutdown.unless(outlast_locks(run_checks, _log_wait))
         if not (checked and await services.start(shutdown, applies_retention=applies_retention)):
             _log.info("stopped before any delivery was taken")
             return
@@ -135,6 +137,10 @@ async def consume(
                 await _run(path.consumer, services, shutdown)
         finally:
             _log_totals(path.consumer.counts, path.tally.outcomes)
+
+
+def _log_wait(reason: str) -> None:
+    _log.warning("waiting to start", service="database", reason=reason)
 
 
 def _queue_observer(settings: ConsumeSettings) -> Observer | None:
@@ -160,7 +166,7 @@ async def _run_startup_checks(
 ) -> None:
     """Check the subscription and the database, and bind them to each other, before any delivery is taken.
 
-    The binding keeps a process with the wrong database from acknowledging these events.
+    The binding keeps a process with the wrong database from acknowledging these events. Safe to repeat.
     """
     probe, admission = database.probe, database.admission
     await retry_while_unavailable(partial(check_node, client))
