@@ -7,7 +7,13 @@ from typing import TYPE_CHECKING, Final, Protocol
 from orbit.runtime.settings import Environment
 from receiver.core.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, SEPARATE_ORBIT_VARIABLES, URL_VARIABLE
 from receiver.embedded.child import EmbeddedFailed
-from receiver.embedded.install import has_embedded_tables, migrate, read_embedded_queue_id, refuse_separate_url
+from receiver.embedded.install import (
+    has_embedded_tables,
+    migrate,
+    read_embedded_queue_id,
+    refuse_separate_url,
+    refuse_unreadable_record,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -49,6 +55,7 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
         return False
     is_recorded = read_embedded_queue_id(variables) is not None
     if not is_recorded and has_embedded_tables(variables):
+        refuse_unreadable_record(variables)
         # Orbit's tables without the record can mean that a backup is being loaded, which has not reached
         # `receiver_state` yet. Returning False would lead to an error about wrong settings, after which a supervisor
         # does not restart a worker. With `check`, `migrate` changes nothing, but raises EmbeddedFailed until the backup

@@ -16,7 +16,9 @@ from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.core.records.access import RowReader, sql
+from receiver.core.records.catalog import read_account, read_visible_tables
 from receiver.core.records.outbox.rows import ANY_FOR_OTHER_QUEUE
+from receiver.core.records.schema import receiver_state
 from receiver.core.records.state import (
     CALL_TIMEOUT_S,
     FORGET_OTHER_QUEUES,
@@ -38,6 +40,8 @@ T = TypeVar("T")
 _HAS_TABLE: Final = sql(
     "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = $name"
 )
+
+_PRIVILEGES: Final = "SELECT, INSERT, UPDATE, DELETE"
 
 _HAS_SEPARATE_ORBIT: Final = (
     "this database gets the results of a separate Orbit, and two Orbits cannot share an outbox. To leave that one, let"
@@ -74,6 +78,20 @@ def has_embedded_tables(variables: Mapping[str, str]) -> bool:
             variables, lambda lane: RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_HAS_TABLE, name=FENCE_TABLE)
         )
     )
+
+
+def refuse_unreadable_record(variables: Mapping[str, str]) -> None:
+    """Raise EmbeddedFailed if the account sees the table that records an embedded Orbit, but may not read it."""
+
+    async def check(transaction: Transaction) -> None:
+        table = (await read_visible_tables(transaction)).get(receiver_state.name)
+        if table is not None and "SELECT" not in table.privileges:
+            grant = (await read_account(transaction)).grant(_PRIVILEGES)
+            raise EmbeddedFailed(
+                f"the account lacks SELECT on {receiver_state.name}; as an administrator, run: {grant}"
+            )
+
+    _with_connection(variables, lambda lane: lane.read(check, budget_s=CALL_TIMEOUT_S))
 
 
 def install(variables: Mapping[str, str], *, switch: bool = False) -> None:

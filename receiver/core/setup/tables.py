@@ -83,8 +83,8 @@ def find_refusal(visible: Mapping[str, VisibleTable], writes: Collection[str], a
         version, name = missing[0]
         return (
             f"this release needs version {STEPS[-1].version} of the receiver's tables, but the account only sees"
-            f" version {version - 1}, which lacks {name}. If a backup is being restored, wait until that is over, and"
-            " run `receiver replay --missing`. Otherwise, run `receiver migrate`. If the table exists, as an"
+            f" version {version - 1}, which lacks {name}. Run `receiver migrate`, unless a backup is being restored:"
+            " then wait until that is over, and run `receiver replay --missing`. If the table exists, as an"
             f" administrator run: {grant}"
         )
     for name, table in visible.items():

@@ -32,6 +32,8 @@ async def test_an_earlier_version_is_refused_with_both_versions(ran, variables, 
     wanted = (f"needs version {STEPS[-1].version} ", f"sees version {STEPS[-2].version},", "receiver migrate")
     for answer in await ran(*COMMANDS, "doctor", variables=variables):
         assert (answer.code, all(part in f"{answer.out}{answer.said}" for part in wanted)) == (1, True), answer
+        first_command = f"{answer.out}{answer.said}".partition("which lacks")[2].split("`")[1]
+        assert first_command == "receiver migrate"
 
 
 async def test_the_next_version_is_accepted(variables, receiver):
