@@ -11,6 +11,7 @@ import msgspec
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.patterns import in_words
+from orbit.protocol.keys import random_key
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, get_logger
 from orbit.runtime.output import OutputFailed
@@ -24,7 +25,6 @@ from orbit.sdk import (
     OrbitClient,
     OrbitError,
     TransportError,
-    new_operation_key,
 )
 from orbit.sdk.version import check_version
 from orbit.terminal.printer import Printer
@@ -127,7 +127,7 @@ def operation_key(given: str | None) -> str:
     """Return the operation key. Print a new one on stderr, because the user needs it if the answer is lost."""
     if given is not None:
         return given
-    key = new_operation_key()
+    key = random_key()
     say(f"operation key {key}")
     return key
 

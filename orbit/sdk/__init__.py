@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.failures import FailureGroup, Failures
     from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
     from orbit.protocol.http.permissions import Permissions
-    from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
+    from orbit.protocol.http.removal import ForgetKeys, KeysForgotten, RemovalStatus, RemoveTasks, TasksRemoved
     from orbit.protocol.http.replay import (
         EventTexts,
         Gap,
@@ -82,6 +82,7 @@ if TYPE_CHECKING:
         QueuePage,
         ReceiverIdentity,
         RecoverySafety,
+        RemovedTask,
         Resolution,
         ResolveTask,
         RetryPolicy,
@@ -187,7 +188,7 @@ else:
             "orbit.protocol.http.failures": "FailureGroup Failures",
             "orbit.protocol.http.history": "AttemptPage AttemptRecord AuditEntry AuditPage EventPage EvidenceRecord",
             "orbit.protocol.http.permissions": "Permissions",
-            "orbit.protocol.http.removal": "RemovalStatus RemoveTasks TasksRemoved",
+            "orbit.protocol.http.removal": "ForgetKeys KeysForgotten RemovalStatus RemoveTasks TasksRemoved",
             "orbit.protocol.http.replay": (
                 "EventTexts Gap RecordedEvents RemovedEvents ReplayEntry ReplayPage ReplaySource"
             ),
@@ -199,7 +200,7 @@ else:
                 "Binding CreateSubscription DeliveryPage DeliveryRecord DeliveryState EventType Queue QueueLimits"
                 " QueuePage ReceiverIdentity RecoverySafety Resolution ResolveTask RetryPolicy SubmitTask Subscription"
                 " SubscriptionPage Task TaskAccepted TaskOutline TaskPage TaskRetryPolicy TaskState TaskSummary"
-                " Uncommitted"
+                " RemovedTask Uncommitted"
             ),
             "orbit.protocol.http.workers": "TaskKind WorkerList WorkerRecord",
             "orbit.protocol.json.values": "Secret",
@@ -283,6 +284,7 @@ __all__ = [
     "FailureGroup",
     "Failures",
     "Finish",
+    "ForgetKeys",
     "Gap",
     "HTTPError",
     "Handler",
@@ -293,6 +295,7 @@ __all__ = [
     "InvalidRequest",
     "InvalidResponse",
     "InvalidValue",
+    "KeysForgotten",
     "Lease",
     "Limits",
     "NoAnswer",
@@ -318,6 +321,7 @@ __all__ = [
     "RemovalStatus",
     "RemoveTasks",
     "RemovedEvents",
+    "RemovedTask",
     "ReplayEntry",
     "ReplayPage",
     "ReplaySource",

@@ -21,7 +21,7 @@ from orbit.protocol.http.due import DueTasks
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
 from orbit.protocol.http.permissions import Permissions
-from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
+from orbit.protocol.http.removal import ForgetKeys, KeysForgotten, RemovalStatus, RemoveTasks, TasksRemoved
 from orbit.protocol.http.replay import (
     EndGap,
     EventTexts,
@@ -54,9 +54,10 @@ from orbit.protocol.http.tasks import (
 )
 from orbit.protocol.http.workers import WorkerList
 from orbit.protocol.json.values import format_time, new_id
+from orbit.protocol.keys import random_key
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import Environment, SettingsError
-from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.errors import HTTPError, InvalidConfiguration
 from orbit.sdk.handle import TaskHandle
 from orbit.sdk.http.access import Access
 from orbit.sdk.http.credentials import Credentials
@@ -190,6 +191,9 @@ class OrbitClient(ScheduleMethods):
         Without a key, each call creates a task. `idempotent` says that it is safe to run the task twice, so
         Orbit retries it if its effect is unknown, up to `max_attempts`. `submit_task` has more options.
 
+        A key stays taken when retention removes its task. If that task had this payload and has succeeded, you get its
+        handle, whose methods raise HTTPError NOT_FOUND. Otherwise, this raises HTTPError TASK_REMOVED.
+
         The task's events carry the key and the `labels`: at most 8 names, each with a text of at most 128 characters.
         `delay_s` or `not_before` (with a time zone) lets the task start later. `timeout_s` counts from then. Each
         duration is a number of seconds or a timedelta.
@@ -201,7 +205,7 @@ class OrbitClient(ScheduleMethods):
         If Orbit does not answer, or refuses for the moment, this submits again with the same key, for at most
         `patience_s` seconds. Then, and for permanent refusals, it raises the exceptions of `submit_task`.
         """
-        name = new_operation_key() if key is None else key
+        name = random_key() if key is None else key
         task = task_of(
             self.credentials.queue_id,
             handler,
@@ -225,7 +229,12 @@ class OrbitClient(ScheduleMethods):
         earlier = earlier_form(task) if timeout_s is UNSET else None
         send = partial(send_either, partial(self._tasks.submit, name), task, earlier)
         with tracing.submission(task.queue_id, handler):
-            accepted = await patiently(send, seconds(patience_s, "patience_s"))
+            try:
+                accepted = await patiently(send, seconds(patience_s, "patience_s"))
+            except HTTPError as error:
+                if error.removed is None or not (error.removed.succeeded and error.removed.same_payload):
+                    raise
+                return self._handle(error.removed.task_id, created=False)
         return self._handle(accepted.task.task_id, accepted.created)
 
     def task(self, task_id: str) -> TaskHandle:
@@ -238,7 +247,10 @@ class OrbitClient(ScheduleMethods):
         )
 
     async def submit_task(self, operation_key: str, task: SubmitTask, /) -> TaskAccepted:
-        """Submit a task. Safe to repeat with the same key and task; `created` is then false."""
+        """Submit a task. Safe to repeat with the same key and task; `created` is then false.
+
+        Once retention has removed the key's task, this raises HTTPError TASK_REMOVED, with the facts in `removed`.
+        """
         with tracing.submission(task.queue_id, task.handler):
             return await self._tasks.submit(operation_key, task)
 
@@ -361,6 +373,10 @@ class OrbitClient(ScheduleMethods):
     async def remove_tasks(self, queue_id: str, request: RemoveTasks) -> TasksRemoved:
         """Remove one page of a queue's old tasks for good. Safe to repeat."""
         return await self._http.call("POST", f"{_queue(queue_id)}/removal", TasksRemoved, body=request)
+
+    async def forget_keys(self, queue_id: str, request: ForgetKeys) -> KeysForgotten:
+        """Forget one key of a removed task, or a page of old ones, so that they can run again. Safe to repeat."""
+        return await self._http.call("POST", f"{_queue(queue_id)}/forget-keys", KeysForgotten, body=request)
 
     async def create_subscription(self, operation_key: str, subscription: CreateSubscription, /) -> Subscription:
         """Create a subscription to new events. Safe to repeat with the same key and content."""

@@ -42,7 +42,7 @@ from msgspec import UNSET
 from orbit.protocol.errors import HTTP_STATUS, ErrorCode
 from orbit.protocol.http.batch import EarlierTask
 from orbit.protocol.http.permissions import Permission, with_option
-from orbit.protocol.http.tasks import Task
+from orbit.protocol.http.tasks import RemovedTask, Task
 
 _TEMPORARY_STATUS: Final = frozenset({408, 425, 429})
 
@@ -83,6 +83,8 @@ class HTTPError(Refused):
 
     earlier: EarlierTask | None = None
     """For an IDEMPOTENCY_CONFLICT of `submit_many`: the task with the key, if it has the same queue and type."""
+    removed: RemovedTask | None = None
+    """For TASK_REMOVED: what Orbit still knows of the task that had the key."""
     operation_key: str | None = None
     """The request's operation key, if it had one."""
 
@@ -117,7 +119,7 @@ class HTTPError(Refused):
             words.append(f"request_id={self.request_id}")
         if (permission := self.permission) is not None:
             return f"{' '.join(words)}: the credential lacks {with_option(Permission(permission))}"
-        if self.code == ErrorCode.IDEMPOTENCY_CONFLICT and self.operation_key is not None:
+        if self.code in {ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.TASK_REMOVED} and self.operation_key is not None:
             words.append(f"operation_key={self.operation_key}")
         return " ".join(words)
 

@@ -212,6 +212,7 @@ class OrbitClient:
     set_queue_limits = _blocking(_Client.set_queue_limits)
     get_removal = _blocking(_Client.get_removal)
     remove_tasks = _blocking(_Client.remove_tasks)
+    forget_keys = _blocking(_Client.forget_keys)
     create_subscription = _blocking(_Client.create_subscription)
     get_subscription = _blocking(_Client.get_subscription)
     bind_subscription = _blocking(_Client.bind_subscription)

@@ -67,6 +67,7 @@ def dismiss() -> None:
         "receiver prune --older-than 90d",
         "receiver prune --messages --older-than 35d",
         "receiver prune --messages --source stripe --key evt_123",
+        "receiver prune --keys --older-than 730d",
     ),
 )
 @click.option(
@@ -84,9 +85,10 @@ def dismiss() -> None:
 @click.option(
     "--messages", is_flag=True, help="Remove old messages of first_time, and nothing else. This needs no Orbit."
 )
+@click.option("--keys", is_flag=True, help="Have Orbit forget the keys of removed tasks, and nothing else.")
 @click.option("--source", multiple=True, callback=parse_message_part, help="With --key: the source of that message.")
 @click.option(
-    "--key", multiple=True, callback=parse_message_part, help="With --messages: remove only this message, of any age."
+    "--key", multiple=True, callback=parse_message_part, help="With --messages or --keys: only this one, of any age."
 )
 @log_level_option
 def prune() -> None:
@@ -102,6 +104,9 @@ def prune() -> None:
     It also deletes old rows of the outbox that are discarded or have a result, which needs the privilege DELETE.
 
     This is for one RECEIVER_NAME and queue. It needs ORBIT_URL and credentials with the permission events:read.
+
+    Only --keys frees the keys of tasks that retention has removed: those first submitted before --older-than, or the
+    one in --key. Such a key then runs again. This needs the permission queues:manage.
 
     Only --messages removes the messages of first_time: the old ones of all sources, or the one with --source and --key.
     A later copy then counts as new. This only needs the database, with SELECT and DELETE on receiver_messages. With

@@ -22,7 +22,7 @@ from django.utils import timezone
 from orbit import sdk
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.http.tasks import LABELS_MAX
-from orbit.protocol.json.values import new_id
+from orbit.protocol.keys import random_key
 from orbit.runtime.exceptions import class_name, portable_line
 from orbit.runtime.tracebacks import cut_traceback
 from orbit.sdk.runner.current import ATTEMPT, Stopped
@@ -211,7 +211,7 @@ def _make_key(path: str) -> str:
         return generate_key(path)
     except NotDerivable as error:
         warn(f"{error}, which takes an @app.task")
-        return new_id()
+        return random_key()
 
 
 def _to_orbit_priority(priority: int) -> int:

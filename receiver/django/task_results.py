@@ -16,6 +16,7 @@ from django.utils.module_loading import import_string
 
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from receiver.app.encrypted import decrypt_payload
+from receiver.core.records.outbox.states import ALREADY_DONE
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import TasksApi, find_api
 from receiver.flows.outcome import strip_outcome
@@ -133,7 +134,7 @@ def read_result(api: TasksApi, result_id: str) -> TaskResult:
     """
     key = str(result_id)
     task_progress = progress.furthest_progress(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key))
-    if task_progress is None:
+    if task_progress is None or task_progress.reason == ALREADY_DONE:
         raise api.TaskResultDoesNotExist(result_id)
     # The empty text is the queue's id, which does not matter here, because only the payload is needed.
     request = decode_request(task_progress.request or "", "")

@@ -29,7 +29,7 @@ from receiver.core.records.join_states import (
     after_join_id,
 )
 from receiver.core.records.outbox import successors, transitions
-from receiver.core.records.outbox.states import NO_QUEUE, decode_after
+from receiver.core.records.outbox.states import ALREADY_DONE, NO_QUEUE, decode_after
 from receiver.flows import joins
 from receiver.flows.records import blocked
 from receiver.flows.records.joins import changes, lookups
@@ -224,6 +224,8 @@ def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None
         return MISSING
     if reason == successors.RESUBMITTED:
         return PENDING
+    if reason == ALREADY_DONE:
+        return SUCCEEDED
     if in_view is not None:
         return in_view
     if reason == successors.RESULT_DISCARDED:

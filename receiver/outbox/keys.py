@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.json import strict
-from orbit.protocol.json.values import new_id
+from orbit.protocol.keys import random_key
 from receiver.core.handler.origin import ORIGIN, NotDerivable
 from receiver.core.records.outbox.states import DERIVED_PREFIX
 from receiver.outbox.records.inserts import DIGEST_LABEL
@@ -37,7 +37,7 @@ def generate_key(name: str) -> str:
     """Return a key for the task `name`: a derived one in a result function, else a random one. Raises NotDerivable."""
     # The origin `has_ended` for code that has outlived the call of its result function.
     if (origin := ORIGIN.get()) is None or origin.has_ended:
-        return new_id()
+        return random_key()
     if origin.event_id is None:
         # The function handles a batch of events, so it is unknown from which of them this task follows.
         raise NotDerivable(

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
-from receiver.core.records.outbox.states import RowState
+from receiver.core.records.outbox.states import ALREADY_DONE, RowState
 from receiver.outbox.keys import share_digest
 from receiver.outbox.records.claims import SendResult
 from receiver.outbox.records.inserts import DIGEST_LABEL
 
 if TYPE_CHECKING:
+    from orbit.protocol.http.tasks import RemovedTask
     from orbit.sdk.http.tasks import SubmitResult
 
 MAX_REASON_LENGTH: Final = 500
@@ -29,6 +30,17 @@ OLDER_THAN_RETENTION: Final = SendResult(
     RowState.REFUSED,
     "it is older than tasks that Orbit's retention has removed. If a restore has brought this row back, its task may"
     " already have run, and Orbit would not recognise the key",
+)
+_RUN_ANYWAY: Final = (
+    "Discard it, or to run it all the same, run: receiver prune --keys --key KEY && receiver outbox retry KEY"
+)
+_REMOVED_OTHER_WORK: Final = SendResult(
+    RowState.REFUSED, f"its key belongs to a task with other content, which retention has removed. {_RUN_ANYWAY}"
+)
+_REMOVED_UNDONE: Final = SendResult(
+    RowState.REFUSED,
+    "its key belongs to a task that has failed, was cancelled or had its result discarded, and that retention has"
+    f" removed. {_RUN_ANYWAY}",
 )
 
 _PERMANENT_ERRORS: Final = frozenset(
@@ -58,6 +70,8 @@ def classify_answer(
         return SendResult(RowState.SUBMITTED, task_id=result.task.task_id, existed_since=since)
     if not isinstance(result, HTTPError):
         return SendResult(RowState.REFUSED if isinstance(result, InvalidRequest) else RowState.WAITING, str(result))
+    if result.removed is not None:
+        return _classify_removed(result.removed, has_derived_key=has_derived_key)
     if (earlier := result.earlier) is not None:
         is_same_payload = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
         if is_same_payload or has_derived_key:
@@ -74,3 +88,12 @@ def classify_answer(
     if result.code == ErrorCode.IDEMPOTENCY_CONFLICT:
         reason += "; discard it. Only if it is other work than that task, write it again with a new key"
     return SendResult(RowState.REFUSED if is_permanent else RowState.WAITING, reason[:MAX_REASON_LENGTH])
+
+
+def _classify_removed(task: RemovedTask, *, has_derived_key: bool) -> SendResult:
+    """No result will come for such a row. Work that was not done cannot be retried any more, so an operator decides."""
+    if not (task.same_payload or has_derived_key):
+        return _REMOVED_OTHER_WORK
+    if not task.succeeded:
+        return _REMOVED_UNDONE
+    return SendResult(RowState.DISCARDED, ALREADY_DONE, other_payload=not task.same_payload)

@@ -3,8 +3,8 @@
 If the worker of this process has a free slot for each task of a batch, the tasks are *offered* to it: it submits them
 through its own connection to Orbit, so that it can start them at once. All others are submitted in one HTTP request.
 
-Orbit makes only one task for a key, so a row can safely be sent twice, as when an offer is answered too late. That
-holds until Orbit's retention removes the task, and with it the key.
+Orbit makes only one task for a key, so a row can safely be sent twice, as when an offer is answered too late. For a
+random key, that only holds until Orbit's retention removes the task.
 """
 
 from __future__ import annotations

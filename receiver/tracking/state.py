@@ -39,7 +39,7 @@ from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.causes import explain_cause
 from receiver.core.observe.task_counts import NOT_STARTED_CAUSES
 from receiver.core.records.join_states import JoinState
-from receiver.core.records.outbox.states import RowState
+from receiver.core.records.outbox.states import ALREADY_DONE, RowState
 from receiver.core.records.quarantine import QuarantineState
 from receiver.flows.problems import HELD, describe_completed_members
 
@@ -434,6 +434,8 @@ def _outbox_status(unsent: UnsentTask, facts: TaskFacts) -> TaskStatus:
         return TaskStatus(
             DisplayState.FAILED, Location.OUTBOX, at, detail, NOT_SENT, (Action.RETRY, Action.CANCEL), is_urgent=True
         )
+    if entry.state == RowState.DISCARDED and entry.reason == ALREADY_DONE:
+        return TaskStatus(DisplayState.CANCELLED, Location.OUTBOX, at, f"It was not sent, because {ALREADY_DONE}.")
     if entry.state == RowState.DISCARDED:
         return TaskStatus(DisplayState.CANCELLED, Location.OUTBOX, at, "It was given up before it started.")
     if entry.state == RowState.BLOCKED and facts.flow is not None and not facts.is_revoked:

@@ -1,4 +1,4 @@
-"""The bodies of the requests with which a consumer has a queue's old tasks removed."""
+"""The bodies of the requests with which a consumer has a queue's old tasks removed, and their keys forgotten."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
+from orbit.protocol.http.batch import OperationKey
 from orbit.protocol.http.tasks import Id, Page, Time
 
 KEEP_MAX: Final = 1000
@@ -44,6 +45,25 @@ class TasksRemoved(Page, frozen=True, kw_only=True):
 
     removed: int
     held_by: list[Id] | UnsetType = UNSET
+
+
+class ForgetKeys(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """POST /v1/queues/{queue_id}/forget-keys: let the operation keys of removed tasks create tasks again.
+
+    Give either one `key` of the caller's application, or `submitted_before` for the keys of all applications. `after`
+    is the `next` of the previous answer. `dry_run` only counts.
+    """
+
+    key: OperationKey | UnsetType = UNSET
+    submitted_before: Time | UnsetType = UNSET
+    after: Id | UnsetType = UNSET
+    dry_run: bool = False
+
+
+class KeysForgotten(Page, frozen=True, kw_only=True):
+    """How many keys one request has forgotten. With `next`, more keys are left to look at."""
+
+    forgotten: int
 
 
 def describe_holder(subscription_id: str) -> str:

@@ -448,12 +448,25 @@ class DeliveryPage(Page, frozen=True, kw_only=True):
     deliveries: list[DeliveryRecord]
 
 
+class RemovedTask(Struct, frozen=True, gc=False, kw_only=True):
+    """The task that an operation key had before retention removed it.
+
+    It has `succeeded` if it or a retry did, and nobody has discarded that result. `same_payload` says that it had the
+    queue, the handler and the payload of this request.
+    """
+
+    task_id: Id
+    succeeded: bool
+    same_payload: bool
+
+
 class ErrorBody(Struct, frozen=True, gc=False, kw_only=True):
-    """The body of every error response. `request_id` is also in the server's log."""
+    """The body of every error response. `request_id` is also in the server's log. TASK_REMOVED comes with `removed`."""
 
     code: str
     message: str
     request_id: str
+    removed: RemovedTask | UnsetType = UNSET
 
 
 def to_json(value: Any) -> bytes:

@@ -44,7 +44,9 @@ def refusal(status: int, header: Header, body: bytes, *, outcome_unknown: bool) 
     if error is None or not _CODE.fullmatch(error.code):
         return foreign(status, header, outcome_unknown=outcome_unknown)
     request_id = error.request_id if _REQUEST_ID.fullmatch(error.request_id) else None
-    return HTTPError(status, error.code, request_id, error.message, retry_after_s=retry_after_s(header))
+    refused = HTTPError(status, error.code, request_id, error.message, retry_after_s=retry_after_s(header))
+    refused.removed = error.removed or None
+    return refused
 
 
 def foreign(status: int, header: Header, reason: str = "", *, outcome_unknown: bool = True) -> InvalidResponse:

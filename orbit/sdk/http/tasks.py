@@ -268,7 +268,9 @@ def _submitted(verdict: SubmitVerdict, entry: _Entry) -> SubmitResult:
 
 def _either(answer: T | UnsetType, error: ErrorBody | UnsetType) -> T | HTTPError:
     if error is not UNSET:
-        return HTTPError.of_code(error.code, error.request_id, error.message)
+        refused = HTTPError.of_code(error.code, error.request_id, error.message)
+        refused.removed = error.removed or None
+        return refused
     if answer is UNSET:
         raise InvalidResponse("a verdict has neither an answer nor an error")
     return answer

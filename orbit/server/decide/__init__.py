@@ -23,4 +23,5 @@ schedule          checks a schedule, and which of its occurrences become tasks
 recurrence        the times of a cron expression or an interval
 spelling          normalises cron expressions and time zones
 retention         which tasks are removed, and in which order
+kept_keys         the digests that stay of a removed task's operation key
 """

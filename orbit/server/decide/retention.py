@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 class Rule(NamedTuple):
     """Which tasks of a queue go: those that ended before these times, in UTC, except those with `keep_keys`.
 
-    A `requested` removal leaves nothing of a task. It also counts a task's age from the end of its deliveries, so that
+    A `requested` removal takes a task's audit too. It also counts a task's age from the end of its deliveries, so that
     a result that was stored late can be replayed for as long as any other.
     """
 
@@ -53,6 +53,7 @@ class Member(NamedTuple):
     """A task of a history. `retries` are the ids of those that people have made, including removed ones.
 
     `delivered_at` is the last change of its deliveries, if it has any, and `undelivered` whether one is not over yet.
+    `discarded` says that a delivery of its last event was discarded.
     """
 
     task_id: str
@@ -68,6 +69,7 @@ class Member(NamedTuple):
     retries: frozenset[str]
     delivered_at: datetime | None
     undelivered: bool
+    discarded: bool
 
 
 def next_runs(runs: Iterable[tuple[str, str]]) -> dict[str, str]:
@@ -113,6 +115,14 @@ def is_due(history: Sequence[Member], next_run: Mapping[str, str], rule: Rule) -
         if rule.requested and member.delivered_at is not None and member.delivered_at >= before:
             return False
     return True
+
+
+def done_keys(history: Iterable[Member]) -> set[str | None]:
+    """Return the keys whose work is known to be done. A manual retry has the key of its original.
+
+    A success with a discarded result does not count, because the work of an `exactly_once` task is to store it.
+    """
+    return {member.key for member in history if member.state == TaskState.SUCCEEDED and not member.discarded}
 
 
 def _has_ended(task: Member) -> bool:

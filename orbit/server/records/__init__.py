@@ -15,6 +15,7 @@ task_reads, history     read tasks and their past
 keys                    tasks' labels
 retries                 the task with which manual retries began
 operations              the receipts of operation keys
+kept_keys               what stays of those keys when their tasks are removed
 searches, key_pages     find a worker's next tasks, without locks
 claims                  locks these tasks, and keeps a queue's limits
 reservations            reservations of concurrency keys

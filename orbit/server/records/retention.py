@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sqlalchemy import Table, bindparam, delete, exists, literal_column, select, text
 
-from orbit.mysql.statement import Statement, compile_statement, same
+from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.celery import PAYLOAD_VERSION
 from orbit.server.decide.delivery import OVER
 from orbit.server.records.attempts import TOKEN_FLOOR
@@ -96,7 +96,8 @@ MEMBERS: Final = Statement(
             WHERE object_id = t.task_id AND action = 'task.retry'
         )),
         (SELECT {by_open_index()} MAX(d.updated_at) {_DELIVERIES_OF_TASK}),
-        (SELECT {by_open_index()} MAX(d.state NOT IN ({_OVER})) {_DELIVERIES_OF_TASK})
+        (SELECT {by_open_index()} MAX(d.state NOT IN ({_OVER})) {_DELIVERIES_OF_TASK}),
+        (SELECT {by_open_index()} MAX(d.state = 'DISCARDED') {_DELIVERIES_OF_TASK} AND e.task_version = t.version)
     FROM {tasks} AS t FORCE INDEX (PRIMARY) WHERE task_id IN (%s)
     """,
     ("task_ids",),
@@ -224,12 +225,6 @@ RECEIPTS: Final = Statement(
     ("namespace_id", "namespace_id", "application_id", "application_id", "kind", "kind", "operation_key", "page"),
 )
 """A page of receipts by their key, and whether the task of each is gone."""
-REMOVE_RECEIPTS: Final = compile_statement(
-    delete(operations).where(
-        same(operations, "namespace_id", "application_id", "kind"),
-        operations.c.operation_key.in_(bindparam("keys", expanding=True)),
-    )
-)
 INSTANCES: Final = compile_statement(
     select(
         _I.instance_id,

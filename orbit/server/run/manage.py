@@ -202,9 +202,9 @@ def set_retention(queue_id: str, *, days: int | None, forever: bool) -> None:
     """Set how long a queue keeps its finished tasks.
 
     After this time, the nodes remove a task with its attempts and events, if all its events were acknowledged. It can
-    then no longer be shown or retried, and its operation key can create a new task. A task and its retries go
-    together. A task in NEEDS_REVIEW stays until it is resolved or retried. `orbit-admin prune --dry-run` shows how many
-    would be removed now.
+    then no longer be shown or retried, but its operation key stays taken. A task and its retries go together. A task
+    in NEEDS_REVIEW stays until it is resolved or retried. `orbit-admin prune --dry-run` shows how many would be
+    removed now.
     """
     if (days is None) is not forever:
         raise click.UsageError("give either --days or --forever")

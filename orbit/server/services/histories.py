@@ -43,10 +43,11 @@ async def read_members(tx: Transaction, task_ids: Sequence[str]) -> dict[str, Me
     """Return those of the tasks that exist, by their ids. Safe to cancel."""
     found = {}
     rows = await tx.fetch(MEMBERS, {"task_ids": task_ids})
-    for *columns, labels, retry_of, retries, delivered_at, undelivered in rows:
+    for *columns, labels, retry_of, retries, delivered_at, undelivered, discarded in rows:
         celery_id = msgspec.json.decode(labels or "{}").get(ID_LABEL)
         retry_ids = frozenset(msgspec.json.decode(retries or "[]"))
-        member = Member._make((*columns, celery_id, retry_of, retry_ids, delivered_at, bool(undelivered)))
+        delivery = delivered_at, bool(undelivered), bool(discarded)
+        member = Member._make((*columns, celery_id, retry_of, retry_ids, *delivery))
         found[member.task_id] = member
     return found
 

@@ -3,7 +3,7 @@
 The first statement of the transaction inserts a receipt. Its primary key is the namespace, the application, the kind of
 operation and the caller's key. If the receipt already exists (error 1062), the INSERT has waited for the transaction
 that wrote it, without holding other locks. The operation then rolls back, reads the committed receipt and compares the
-digests. Receipts are kept as long as their task (`services.retention`).
+digests. Receipts are kept as long as their task, and `services.kept_keys` takes over from there.
 
 Operations that are committed in a batch first look for their receipts (`find`), because an existing one would fail the
 whole batch. If another session is writing one of the receipts at this moment, each operation of the batch runs again
@@ -119,10 +119,19 @@ async def find(tx: Transaction, asked: Sequence[Operation]) -> list[Seen | None]
     """
     if len(asked) == 1:
         return [None]
-    scope = {name: value for name, value in asked[0].identity.items() if name != "operation_key"}
-    found = await tx.fetch(sql.KNOWN, scope | {"keys": sorted(operation.key for operation in asked)})
+    found = await tx.fetch(sql.KNOWN, _scope_and_keys(asked))
     known = {key: Seen((digest, resource_id)) for key, digest, resource_id in found}
     return [known.get(operation.key) for operation in asked]
+
+
+async def withdraw(tx: Transaction, operations: Sequence[Operation]) -> None:
+    """Delete receipts that this transaction has written. The operations must have one scope, as for `find`."""
+    await tx.execute(sql.REMOVE, _scope_and_keys(operations))
+
+
+def _scope_and_keys(operations: Sequence[Operation]) -> dict[str, object]:
+    scope = {name: value for name, value in operations[0].identity.items() if name != "operation_key"}
+    return {**scope, "keys": sorted(operation.key for operation in operations)}
 
 
 def receipts(new: Sequence[Operation]) -> BoundStatement:

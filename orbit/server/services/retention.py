@@ -6,12 +6,12 @@ Only the deliveries of a closed subscription do not count.
 A task and its retries go as a whole, and a review stays until a person has decided; see `decide.retention`.
 
 With a task go its attempts with their reports and receipts, its events and their deliveries, and the free permit of its
-concurrency key. Afterwards, the receipts of the operation keys are removed too, and workers that have ended. The audit
-stays, but without an operator's evidence. All this happens in small transactions that skip locked rows, so several
-nodes can do it at the same time.
+concurrency key. Of its operation key, only a digest stays (`services.kept_keys`). Afterwards, workers that have ended
+are removed too. The audit stays, but without an operator's evidence. All this happens in small transactions that skip
+locked rows, so several nodes can do it at the same time.
 
-A consumer can also have tasks removed, page by page, by times that it chooses (`services.removal`). Then nothing of a
-task is left: its receipts and its audit go in the same transaction.
+A consumer can also have tasks removed, page by page, by times that it chooses (`services.removal`). Then a task's
+audit goes in the same transaction.
 """
 
 from __future__ import annotations
@@ -24,10 +24,11 @@ from itertools import product
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.http.tasks import TaskState
-from orbit.server.decide.retention import Rule
+from orbit.server.decide.retention import Rule, done_keys
 from orbit.server.decide.task import COMPLETED
-from orbit.server.records import reservations
+from orbit.server.records import operations, reservations
 from orbit.server.records import retention as sql
+from orbit.server.services import kept_keys
 from orbit.server.services.histories import due_histories, read_members
 
 if TYPE_CHECKING:
@@ -67,10 +68,14 @@ class _Page(NamedTuple):
 
 
 class _PlannedRemoval(NamedTuple):
-    """A task as it was when its history was found to be due. `history` is the id of the first task of that."""
+    """A task as it was when its history was found to be due. `history` is the id of the first task of that.
+
+    `is_done` says that the work of its key was done, by it or by a retry, which may only go in a later transaction.
+    """
 
     history: str
     task: Member
+    is_done: bool
 
 
 class Retention:
@@ -174,7 +179,10 @@ class Retention:
 
     async def _batches(self, histories: Sequence[Sequence[Member]]) -> AsyncGenerator[list[_PlannedRemoval]]:
         """Yield the tasks in their order, in lists for one transaction each."""
-        planned = [_PlannedRemoval(history[0].task_id, task) for history in histories for task in history]
+        planned: list[_PlannedRemoval] = []
+        for history in histories:
+            done = done_keys(history)
+            planned += (_PlannedRemoval(history[0].task_id, task, task.key in done) for task in history)
         for start in range(0, len(planned), BATCH):
             some = planned[start : start + BATCH]
             sizes = dict(await self._fetch(sql.SIZES, task_ids=[entry.task.task_id for entry in some]))
@@ -202,6 +210,7 @@ class Retention:
             current = await read_members(tx, locked) if locked else {}
             changed = {entry.history for entry in batch if current.get(entry.task.task_id) != entry.task}
             tasks = [entry.task for entry in batch if entry.history not in changed]
+            await kept_keys.keep(tx, rule.queue_id, tasks, {entry.task.task_id for entry in batch if entry.is_done})
             return changed, await _remove_tasks(tx, rule, tasks) if tasks else {}
 
         changed, rows = await self._pool.run_again(work, budget_s=self._budget_s)
@@ -210,6 +219,7 @@ class Retention:
         return rows.get("tasks", 0)
 
     async def _remove_receipts(self) -> None:
+        """Remove the receipts that releases up to 0.13.0 have left behind when they removed a task."""
         place: tuple[str, ...] = ("", "", "", "")
         names = ("namespace_id", "application_id", "kind", "operation_key")
         while rows := await self._fetch(sql.RECEIPTS, **dict(zip(names, place, strict=True)), page=PAGE):
@@ -220,7 +230,7 @@ class Retention:
                     gone.setdefault(tuple(scope), []).append(key)
             for owner, keys in gone.items():
                 given = dict(zip(names[:3], owner, strict=True))
-                await self._remove("operations", sql.REMOVE_RECEIPTS, **given, keys=keys)
+                await self._remove("operations", operations.REMOVE, **given, keys=keys)
 
     async def _remove_instances(self, only_queue_id: str | None = None) -> None:
         after = ""
@@ -264,9 +274,9 @@ async def _remove_tasks(tx: Transaction, rule: Rule, tasks: Sequence[Member]) ->
         for table, statement in sql.REMOVE.items()
         if all(rows[table].values())
     }
+    removed["operations"] = (await tx.execute(sql.REMOVE_OPERATIONS, {"ids": found})).rowcount
     if rule.requested:
         audited = [*found, *(delivery_id for _, delivery_id in delivered)]
-        removed["operations"] = (await tx.execute(sql.REMOVE_OPERATIONS, {"ids": found})).rowcount
         removed["audit"] = (await tx.execute(sql.REMOVE_AUDIT, {"ids": audited})).rowcount
     else:
         await tx.execute(sql.CLEAR_EVIDENCE, {"task_ids": found})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec import UNSET
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
@@ -12,6 +13,7 @@ from orbit.protocol.errors import HTTP_STATUS, ApiError, ErrorCode, ProtocolErro
 from orbit.protocol.http.tasks import ErrorBody, to_json
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import get_logger
+from orbit.server.services.kept_keys import TaskRemoved
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -38,7 +40,7 @@ def json_response(content: bytes, status: int, request_id: str, headers: Mapping
 
 def error_response(error: ApiError, request_id: str, headers: Mapping[str, str] | None = None) -> Response:
     """Create the response for an error. It can also refuse a WebSocket before its upgrade."""
-    body = ErrorBody(code=error.code.value, message=error.message, request_id=request_id)
+    body = _body_of(error, request_id)
     extra = dict(headers or {})
     if error.code is ErrorCode.UNAUTHENTICATED:
         extra["WWW-Authenticate"] = "Bearer"
@@ -46,6 +48,11 @@ def error_response(error: ApiError, request_id: str, headers: Mapping[str, str] 
         # RFC 9110, 15.5.22 and 7.8.
         extra |= {"Upgrade": "websocket", "Connection": "Upgrade, close"}
     return json_response(to_json(body), HTTP_STATUS[error.code], request_id, extra)
+
+
+def _body_of(error: ApiError, request_id: str) -> ErrorBody:
+    removed = error.task if isinstance(error, TaskRemoved) else UNSET
+    return ErrorBody(code=error.code.value, message=error.message, request_id=request_id, removed=removed)
 
 
 def refuse(error: ApiError, headers: Mapping[str, str] | None = None, *, request_id: str | None = None) -> Response:
@@ -97,4 +104,4 @@ class Refusals:
             kind = (type(error), getattr(error, "errno", None), getattr(error, "kind", None))
             refused = self._logged.get(kind) or refusal(error, self._request_id)
             self._logged[kind] = refused
-        return ErrorBody(code=refused.code.value, message=refused.message, request_id=self._request_id)
+        return _body_of(refused, self._request_id)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from orbit.protocol.json.values import new_id
+from orbit.protocol.keys import random_key
 from orbit.protocol.limits import KIB, Limits
 from receiver.celery.messages.conversion import build_any_worker_announcement
 from receiver.celery.sending import writing
@@ -177,7 +177,7 @@ def make_carrier_task(part: TaskOutcome, headers: Mapping[str, Any]) -> Submissi
     """Return the carrier task for a part of an outcome."""
     message_fields = {"headers": {name: headers[name] for name in ("task", "id")}}
     return build_any_worker_announcement(
-        message_fields, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id()
+        message_fields, {"state": CARRIED, "part": msgspec.to_builtins(part)}, random_key()
     )
 
 

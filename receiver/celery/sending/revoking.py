@@ -21,7 +21,7 @@ from kombu.utils.functional import maybe_list
 from msgspec import Raw
 from msgspec.json import decode, encode
 
-from orbit.protocol.json.values import new_id
+from orbit.protocol.keys import random_key
 from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, INTERNAL_OPTIONS, PAYLOAD_VERSION, Submission
 from receiver.celery.sending import collecting, writing
 from receiver.outbox.records.revocations import INSERT, Target, TargetKind, insert_parameters, make_target
@@ -63,7 +63,7 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
     for start in range(0, len(targets), _MAX_TARGETS_PER_NOTICE):
         batch = targets[start : start + _MAX_TARGETS_PER_NOTICE]
         payload = json.dumps({NOTICE_IDS_FIELD: [revoked.text for revoked in batch if revoked.kind == "id"]})
-        notice = Submission(ANNOUNCE_HANDLER, Raw(payload.encode()), new_id(), _NOTICE_OPTIONS)
+        notice = Submission(ANNOUNCE_HANDLER, Raw(payload.encode()), random_key(), _NOTICE_OPTIONS)
         rows = _with_terminations(batch) if terminates else batch
         writing.write(notice, before=[(INSERT, insert_parameters(revoked, queue_id, signal_name)) for revoked in rows])
 

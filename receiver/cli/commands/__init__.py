@@ -9,5 +9,6 @@ bind, dismiss, prune, rebuild_view, replay, reprocess   repair or remove what is
 quarantine, quarantine_retry                            the subcommands of that group
 
 prepare           exports a project's settings, and configures logging, before any command
+prune_keys        `receiver prune --keys`
 doctor_database   the database checks of `receiver doctor`
 """

@@ -26,6 +26,7 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.progress import progress
+from receiver.cli.commands.prune_keys import prune_keys
 from receiver.core.command.pruning import ACCOUNT_ADVICE, PruneRun
 from receiver.core.command.run import (
     EXIT_USAGE,
@@ -80,13 +81,19 @@ def prune(
     dry_run: bool,
     whole_tasks: bool,
     messages: bool,
+    keys: bool,
     source: str | None,
     key: str | None,
 ) -> None:
-    """Prune either the messages of `first_time` or what belongs to tasks, and print the numbers."""
-    if messages and whole_tasks:
-        raise click.UsageError("give only one of --messages and --tasks, because each has its own period")
-    if source is not None or key is not None:
+    """Prune the messages of `first_time`, the keys of removed tasks, or what belongs to tasks. Print the numbers."""
+    if messages + whole_tasks + keys > 1:
+        raise click.UsageError("give only one of --messages, --tasks and --keys, because each has its own period")
+    if keys:
+        if source is not None or (key is None) == (older_than is None):
+            raise click.UsageError("with --keys, give either --older-than or --key, and no --source")
+        _require_orbit()
+        prune_keys(older_than, key, dry_run=dry_run)
+    elif source is not None or key is not None:
         if source is None or key is None or not messages or older_than is not None:
             raise click.UsageError("to remove one message, give --messages, --source and --key, without --older-than")
         from receiver.receipts.commands.messages import prune_message

@@ -19,6 +19,7 @@ it. What counts as the same task depends on the sender:
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
+from orbit.protocol.keys import ARGUMENTS_LABEL
 from receiver.core.records.outbox.states import RowState
 
 CompanionWrite: TypeAlias = tuple[str, Mapping[str, Any]]
@@ -28,7 +29,7 @@ It runs before that INSERT in the same transaction, as to store a large message,
 It must be idempotent, because it is repeated after a lost connection.
 """
 
-DIGEST_LABEL: Final = "arguments_sha256"
+DIGEST_LABEL: Final = ARGUMENTS_LABEL
 """The name of a task's label that has a digest of its arguments.
 
 It is for payloads whose texts differ even if the arguments are equal, because they contain a trace id or are encrypted.

@@ -123,6 +123,7 @@ REPEATABLE: Final = {
     "discard_delivery",
     "retry_failed",
     "remove_tasks",
+    "forget_keys",
 }
 """These only set a state, so there is nothing to count."""
 

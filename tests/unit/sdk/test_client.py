@@ -12,7 +12,7 @@ import pytest
 from msgspec import Raw
 
 from orbit.protocol.http.changes import BindSubscription
-from orbit.protocol.http.removal import RemoveTasks
+from orbit.protocol.http.removal import ForgetKeys, RemoveTasks
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     EventType,
@@ -313,6 +313,14 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         {"finished_before": "2026-01-02T00:00:00Z", "failed_before": "2026-01-01T00:00:00Z", "keep_keys": []},
         None,
         {"removed": 1},
+    ),
+    "forget_keys": (
+        lambda client: client.forget_keys(QUEUE, ForgetKeys(key="order-1")),
+        "POST",
+        f"/v1/queues/{QUEUE}/forget-keys",
+        {"key": "order-1", "dry_run": False},
+        None,
+        {"forgotten": 1},
     ),
     "list_removed": (
         lambda client: client.list_removed(ID),

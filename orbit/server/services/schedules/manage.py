@@ -27,12 +27,14 @@ from orbit.protocol.http.schedules import (
 from orbit.protocol.http.tasks import TaskAccepted
 from orbit.protocol.json.values import format_time, new_id
 from orbit.server.decide import schedule as decide
+from orbit.server.decide.kept_keys import RUN
 from orbit.server.offload import offload
 from orbit.server.records import names
 from orbit.server.records import schedules as sql
 from orbit.server.records.ledger import Ledger
 from orbit.server.services import audit
 from orbit.server.services.access import check_queue, not_found
+from orbit.server.services.kept_keys import check_run
 from orbit.server.services.operations import Operation, once
 from orbit.server.services.responses import named, page_of, shown
 from orbit.server.services.schedules.fire import open_tasks, task_of
@@ -146,6 +148,7 @@ async def run(platform: Platform, caller: Caller, key: str, name: str, trace: Tr
     task_id, digest = new_id(), hashlib.sha256(f"{caller.queue_id} {name}".encode()).hexdigest()
 
     async def work(tx: Transaction) -> None:
+        await check_run(tx, operation)
         ledger = await Ledger.open(tx, platform.wake, caller.queue_id)
         row = await _existing(tx, sql.LOCK, caller, name)
         await ledger.create(replace(task_of(row, key, task_id), trace=trace))
@@ -156,7 +159,7 @@ async def run(platform: Platform, caller: Caller, key: str, name: str, trace: Tr
         else:
             await _change(tx, caller, "schedule.run", row, changes)
 
-    operation = Operation(caller=caller, kind="tasks.run", key=key, content_sha256=digest, resource_id=task_id)
+    operation = Operation(caller=caller, kind=RUN, key=key, content_sha256=digest, resource_id=task_id)
     outcome = await once(platform, operation, work)
     return TaskAccepted(task=await read.get(platform, caller, outcome.resource_id), created=outcome.created)
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from orbit.protocol.json import strict
 from orbit.server.records import schedules as sql
 from orbit.server.records.ledger import Ledger
+from orbit.server.services.kept_keys import check_submission
 from orbit.server.services.operations import Conflict, once
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ async def accept(platform: Platform, operation: Operation, task: NewTask, schedu
 
     async def work(tx: Transaction) -> None:
         nonlocal written
+        await check_submission(tx, operation, task.request)
         ledger = await Ledger.open(tx, platform.wake, queue_id)
         await tx.fetch(sql.LOCK, {"queue_id": queue_id, "application_id": task.application_id, "name": schedule_name})
         for _, *owner, task_id in await tx.fetch(sql.OCCURRENCES, {"queue_id": queue_id, "keys": [operation.key]}):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.errors import CommitUnconfirmed, DuplicateKey, NotCommitted
 from orbit.protocol.errors import ApiError
@@ -13,10 +13,13 @@ from orbit.protocol.http import submission
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_ids
 from orbit.server.decide import schedule
+from orbit.server.decide.kept_keys import SUBMIT
 from orbit.server.records.ledger import Ledger, NewTask, TaskRow
+from orbit.server.services import kept_keys
 from orbit.server.services.access import check_queue
 from orbit.server.services.caller import Caller
-from orbit.server.services.operations import Operation, Seen, find, receipts, repeated, same_content, settle
+from orbit.server.services.kept_keys import TaskRemoved
+from orbit.server.services.operations import Operation, Seen, find, receipts, repeated, same_content, settle, withdraw
 from orbit.server.services.tasks import backfill
 from orbit.server.services.workers import claim_step, new_tasks
 
@@ -29,6 +32,8 @@ if TYPE_CHECKING:
     from orbit.protocol.trace import TraceContext
     from orbit.server.platform import Platform
     from orbit.server.services.workers.new_tasks import Submitter
+
+_Verdict: TypeAlias = "TaskRow | Seen | TaskRemoved"
 
 HALF: Final = 64
 """From twice as many tasks on, one request is committed in two halves. The database writes one of them while this
@@ -58,9 +63,9 @@ async def submit(
 ) -> TaskRow | str:
     """Create a task and return its row. If this key created one before, return the id of that task instead.
 
-    The caller's permission was already checked. Raises ApiError (NOT_FOUND, PERMISSION_DENIED, IDEMPOTENCY_CONFLICT)
-    or InvalidValue, and what `operations.settle` raises. After a cancellation, the next call with the same key
-    finds out the outcome. If a worker is the `submitter`, a task that this creates may also be started for it.
+    The caller's permission was already checked. Raises ApiError (NOT_FOUND, PERMISSION_DENIED, IDEMPOTENCY_CONFLICT,
+    TASK_REMOVED) or InvalidValue, and what `operations.settle` raises. After a cancellation, the next call with the
+    same key finds out the outcome. If a worker is the `submitter`, a task that this creates may also be started for it.
     """
     await check_queue(platform, caller, asked.request.queue_id)
     new = _PendingTask.of(caller, operation_key, asked, *new_ids(2), submitter=submitter)
@@ -76,7 +81,7 @@ async def submit(
     async def accept() -> None:
         nonlocal written
         (made,) = await _commit(platform, [new], platform.limits.transaction_s)
-        if isinstance(made, Seen):
+        if isinstance(made, Seen | TaskRemoved):
             raise made
         written = made
 
@@ -152,7 +157,7 @@ class _PendingTask:
         )
         operation = Operation(
             caller=caller,
-            kind="tasks.submit",
+            kind=SUBMIT,
             key=operation_key,
             content_sha256=asked.content_sha256,
             resource_id=task.task_id,
@@ -185,9 +190,9 @@ async def _create(platform: Platform, new: Sequence[_PendingTask]) -> Sequence[T
     until = clock() + platform.limits.transaction_s
     middle = len(new) // 2
     parts = [new] if middle < HALF else [new[:middle], new[middle:]]
-    made: list[asyncio.Task[Sequence[TaskRow | Seen] | Exception]] = []
+    made: list[asyncio.Task[Sequence[_Verdict] | Exception]] = []
 
-    async def commit(part: Sequence[_PendingTask], dated: asyncio.Event) -> Sequence[TaskRow | Seen] | Exception:
+    async def commit(part: Sequence[_PendingTask], dated: asyncio.Event) -> Sequence[_Verdict] | Exception:
         try:
             return await _commit(platform, part, until - clock(), dated)
         except Exception as error:  # noqa: BLE001 - it belongs to these tasks
@@ -211,7 +216,7 @@ async def _create(platform: Platform, new: Sequence[_PendingTask]) -> Sequence[T
 
 
 def _verdicts(
-    part: Sequence[_PendingTask], made: Sequence[TaskRow | Seen] | Exception, *, in_time: bool
+    part: Sequence[_PendingTask], made: Sequence[_Verdict] | Exception, *, in_time: bool
 ) -> Sequence[TaskRow | Exception | None]:
     if not isinstance(made, Exception):
         return made
@@ -221,7 +226,7 @@ def _verdicts(
 
 async def _commit(
     platform: Platform, new: Sequence[_PendingTask], budget_s: float, dated: asyncio.Event | None = None
-) -> Sequence[TaskRow | Seen]:
+) -> Sequence[_Verdict]:
     """Create these tasks, in one transaction with those of other callers. Raises Seen if there is only one task.
 
     If there are several, this only tries once, because each of them can then be submitted alone. `dated` is set when
@@ -231,7 +236,7 @@ async def _commit(
     scope = task.request.queue_id, task.application_id
     command = _Command(platform, new, dated)
 
-    async def once(left_s: float, _: Exception | None) -> Sequence[TaskRow | Seen]:
+    async def once(left_s: float, _: Exception | None) -> Sequence[_Verdict]:
         (written,) = await platform.pool.run(lambda tx: _accept(tx, scope, [command]), budget_s=left_s)
         return written
 
@@ -246,7 +251,7 @@ async def _commit(
     )
 
 
-async def _accept(tx: Transaction, scope: tuple[str, str], batch: Sequence[_Command]) -> list[Sequence[TaskRow | Seen]]:
+async def _accept(tx: Transaction, scope: tuple[str, str], batch: Sequence[_Command]) -> list[Sequence[_Verdict]]:
     """Write several tasks of one application and queue in one transaction."""
     queue_id, platform = scope[0], batch[0].platform
     everything = [entry for command in batch for entry in command.new]
@@ -255,15 +260,17 @@ async def _accept(tx: Transaction, scope: tuple[str, str], batch: Sequence[_Comm
     seen = await find(tx, [entry.operation for entry in everything])
     new = [entry for entry, known in zip(everything, seen, strict=True) if known is None]
     created: list[TaskRow] = []
+    removed: dict[str, TaskRemoved] = {}
     if new:
         waiter = new_tasks.waiter_for(platform, [(entry.task.request, entry.submitter) for entry in new])
         claim_query = claim_step.ClaimQuery(platform, [] if waiter is None else [waiter.who], 1)
+        lookups = kept_keys.lookups([entry.operation for entry in new])
         try:
-            ledger, answers = await Ledger.open_with(
+            ledger, (_, *answers) = await Ledger.open_with(
                 tx,
                 platform.wake,
                 queue_id,
-                before=[receipts([entry.operation for entry in new])],
+                before=[receipts([entry.operation for entry in new]), *lookups],
                 then=claim_query.questions,
             )
         except DuplicateKey:
@@ -273,15 +280,23 @@ async def _accept(tx: Transaction, scope: tuple[str, str], batch: Sequence[_Comm
         for command in batch:
             if command.dated is not None:
                 command.dated.set()
+        if lookups:
+            asked = [(entry.operation, entry.task.request) for entry in new]
+            removed = await kept_keys.recognise(answers.pop(0).rows, asked)
+        if removed:
+            await withdraw(tx, [entry.operation for entry in new if entry.operation.key in removed])
+            new = [entry for entry in new if entry.operation.key not in removed]
         # The caller gets a task as it was accepted, also if it is assigned at once.
         created = [await ledger.create(entry.task) for entry in new]
         claim_step.announce(platform, tx, queue_id, created)
         if waiter is None:
             ledger.wake_queue()
         else:
-            claims = await claim_query.eligible(tx, answers[1:])
+            claims = await claim_query.eligible(tx, answers)
             tasks = [(row, entry.submitter) for row, entry in zip(created, new, strict=True)]
             await new_tasks.hand_off(platform, tx, ledger, waiter, claims, tasks=tasks)
     rows = iter(created)
-    found = iter([known or next(rows) for known in seen])
+    found = iter(
+        [known or removed.get(entry.operation.key) or next(rows) for entry, known in zip(everything, seen, strict=True)]
+    )
     return [list(islice(found, len(command.new))) for command in batch]

@@ -13,7 +13,7 @@ from orbit.protocol.http.changes import BindSubscription, SetWindow
 from orbit.protocol.http.closing import CloseSubscription, Closing
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.permissions import Permission, Permissions
-from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
+from orbit.protocol.http.removal import ForgetKeys, KeysForgotten, RemovalStatus, RemoveTasks, TasksRemoved
 from orbit.protocol.http.tasks import (
     CreateSubscription,
     DeliveryPage,
@@ -34,7 +34,7 @@ from orbit.protocol.http.tasks import (
 from orbit.protocol.http.workers import WorkerList
 from orbit.protocol.version import VERSION
 from orbit.server.decide.subscription import DEFAULTS
-from orbit.server.services import queues, removal
+from orbit.server.services import kept_keys, queues, removal
 from orbit.server.services.events import acknowledged, administration, closing, failures, subscriptions
 from orbit.server.services.workers.listing import list_workers
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
@@ -162,6 +162,16 @@ ENDPOINTS: Final = (
         handler=lambda call: removal.remove(call.platform, call.caller, call.id, call.request),
         request=RemoveTasks,
         response=TasksRemoved,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/queues/{queue_id}/forget-keys",
+        name="forgetKeys",
+        summary="Forget operation keys of the queue's removed tasks, so that they can create tasks again.",
+        permission=Permission.QUEUES_MANAGE,
+        handler=lambda call: kept_keys.forget(call.platform, call.caller, call.id, call.request),
+        request=ForgetKeys,
+        response=KeysForgotten,
     ),
     Endpoint(
         method="POST",

@@ -103,6 +103,7 @@ SCHEDULES: Final = (
         keyed=True,
         creates=True,
         traced=True,
+        errors=frozenset({ErrorCode.TASK_REMOVED}),
     ),
     Endpoint(
         method="DELETE",

@@ -111,7 +111,7 @@ TASKS: Final = (
         keyed=True,
         creates=True,
         traced=True,
-        errors=frozenset({ErrorCode.NOT_FOUND}),
+        errors=frozenset({ErrorCode.NOT_FOUND, ErrorCode.TASK_REMOVED}),
     ),
     Endpoint(
         method="GET",

@@ -27,6 +27,8 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
 | waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | the task is at fault          |
 | waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | Orbit had its key before it   |
+| waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | its key's task is removed (7) |
+| waiting              | discarded   | MARK_FAILED        | claims.record_outcomes   | the same, after a success     |
 | waiting              | waiting     | MARK_FAILED        | claims.record_outcomes   | any other failure             |
 | waiting, submitted   | submitted   | POINT_TO_TASK      | flows.commit_hook        | a result is stored (6)        |
 | waiting, submitted   | submitted   | POINT_TO_TASK_TEXT | resubmission             | `quarantine resubmit`         |
@@ -46,6 +48,7 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 5. Or any state that the row has got while the relay was sending it: a discard then comes too late.
 6. The row gets the id of the result's task, in two cases only. Either an operator's repair has made that task for the
    key (see `successors`), or a join waits for the key, and the result came before the relay had marked the row.
+7. Orbit keeps a digest of the key when retention removes the task, and with it whether the work was done.
 
 The order of locks is: joins, their members, the outbox, the revocations. An application locks the row of each key that
 it submits, in any order. So the relay, pruning and the release of a task with `after` skip locked rows. The relay holds

@@ -41,7 +41,7 @@ class RowState(StrEnum):
     REFUSED = "refused"
     """It is set aside until an operator or a replay decides about it. `reason` says why."""
     DISCARDED = "discarded"
-    """It was given up, and a new task can take its key."""
+    """It was given up, or is ALREADY_DONE. A new row can take its key."""
 
 
 NO_QUEUE: Final = ""
@@ -53,6 +53,9 @@ MAY_EXIST: Final = ""
 A result function has written the row, the end of other tasks has released it, or an operator has retried it. The text
 is empty, because nothing has kept the row from being submitted.
 """
+
+ALREADY_DONE: Final = "a task with this key has succeeded earlier, and retention has removed it"
+"""The `reason` of a row that the relay has discarded as a duplicate. Stored rows have it, so it may not change."""
 
 LEASE_S: Final = 15
 """How long other relays leave claimed rows alone. A request to Orbit ends sooner."""

@@ -145,9 +145,6 @@ async def test_finished_tasks_go_first_then_failed_ones_and_a_review_stays(site,
     assert await site.keys() == everywhere("review")
     await site.assert_no_loss()
 
-    await site.run(a="ok")
-    assert [key for key, _ in await site.shop.notes()].count("a") == 2, "the key was free again"
-
 
 @pytest.mark.long
 async def test_a_failure_and_a_review_go_with_their_successful_retry(site, monkeypatch):

@@ -125,13 +125,14 @@ async def test_only_old_finished_tasks_whose_events_were_acknowledged_are_remove
         assert len(await workshop.events(task_id)) == int((await workshop.task(task_id))["version"])
 
 
-async def test_a_removed_key_can_be_used_again(workshop: Workshop) -> None:
+async def test_a_removed_task_only_leaves_its_key(workshop: Workshop) -> None:
     task_id = await finished(workshop)
     await aged(workshop, task_id)
     await keep(workshop, 30)
     await Retention(workshop.platform.pool, 10).run_once()
 
     assert await counts(workshop) == dict.fromkeys(TABLES, 0)
+    assert [row["task_id"] for row in await workshop.table("kept_keys", queue_id=workshop.queue_id)] == [task_id]
 
 
 async def test_more_than_one_page_is_removed(workshop: Workshop, monkeypatch: pytest.MonkeyPatch) -> None:

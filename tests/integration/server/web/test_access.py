@@ -106,6 +106,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "resumeQueue": Asked(),
     "limitQueue": Asked(body=lambda _: {"concurrency_limit": 7}),
     "getRemoval": Asked(),
+    "forgetKeys": Asked(body=lambda _: {"key": "order-1"}),
     "removeTasks": Asked(body=lambda _: dict.fromkeys(("finished_before", "failed_before"), "2020-01-01T00:00:00Z")),
     "createSubscription": Asked(body=lambda ids: {"queue_id": ids.queue_id, "event_types": ["task.failed"]}),
     "listSubscriptions": Asked(),

@@ -41,6 +41,7 @@ REFUSALS = {
     "NOT_FOUND": ("give up", "give up", "give up", "give up"),
     "METHOD_NOT_ALLOWED": ("give up", "give up", "give up", "give up"),
     "IDEMPOTENCY_CONFLICT": ("give up", "give up", "give up", "give up"),
+    "TASK_REMOVED": ("give up", "give up", "give up", "give up"),
     "STATE_CONFLICT": ("give up", "give up", "give up", "give up"),
     "STALE_EPOCH": ("give up", "give up", "give up", "give up"),
     "INVALID_PROOF": ("give up", "give up", "give up", "give up"),
