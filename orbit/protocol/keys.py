@@ -7,9 +7,9 @@ tasks have these keys, so their form may never change.
 from __future__ import annotations
 
 import re
-import time
-from os import urandom
 from typing import Final
+
+from orbit.protocol.json.values import new_id
 
 ARGUMENTS_LABEL: Final = "arguments_sha256"
 """The label with digests of a task's arguments, separated by spaces. Two tasks with one key are the same work if they
@@ -22,8 +22,8 @@ _RANDOM_KEY: Final = re.compile(_RANDOM_PREFIX + "[0-9a-f]{24}")
 
 
 def random_key() -> str:
-    """Return a new key. After the prefix comes the time in milliseconds, so that new rows are next to each other."""
-    return f"{_RANDOM_PREFIX}{time.time_ns() // 1_000_000 % 16**10:010x}{urandom(7).hex()}"
+    """Return a new key. Like an id, it has the time in milliseconds, so that new rows are next to each other."""
+    return _RANDOM_PREFIX + new_id()[2:26]  # the last ten digits of the time, and 56 random bits
 
 
 def is_random(key: str) -> bool:

@@ -129,7 +129,7 @@ async def withdraw(tx: Transaction, operations: Sequence[Operation]) -> None:
     await tx.execute(sql.REMOVE, _scope_and_keys(operations))
 
 
-def _scope_and_keys(operations: Sequence[Operation]) -> dict[str, object]:
+def _scope_and_keys(operations: Sequence[Operation]) -> dict[str, str | list[str]]:
     scope = {name: value for name, value in operations[0].identity.items() if name != "operation_key"}
     return {**scope, "keys": sorted(operation.key for operation in operations)}
 

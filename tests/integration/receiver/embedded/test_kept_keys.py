@@ -28,6 +28,10 @@ async def test_by_default_a_key_that_comes_again_after_eight_days_does_not_run(e
         forms = ("ann.lee", b"ann.lee".hex())
         return {name for name, rows in tables.items() if any(form in repr(rows).lower() for form in forms)} - {"notes"}
 
+    def read_result():
+        with engine_of(embedded.dsn).connect() as connection:
+            return jobs.moody.result(KEY, connection)
+
     await embedded.commit(order)
     async with embedded.working():
         await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_deliveries WHERE state = 'ACKED'"))
@@ -48,8 +52,7 @@ async def test_by_default_a_key_that_comes_again_after_eight_days_does_not_run(e
         await embedded.commit(order)
         await eventually(lambda: embedded.sql("SELECT 1 FROM receiver_outbox WHERE state <> 'waiting'"))
         assert await embedded.sql("SELECT 1 FROM orbit_tasks") == []
-        with engine_of(embedded.dsn).connect() as connection:
-            assert (await asyncio.to_thread(jobs.moody.result, KEY, connection)).state == "REMOVED"
+        assert (await asyncio.to_thread(read_result)).state == "REMOVED"
 
         (forgotten,) = await ran(f"prune --keys --key {KEY}", variables=embedded.variables)
         assert forgotten.out == "removed_keys=1\n", forgotten
@@ -59,18 +62,19 @@ async def test_by_default_a_key_that_comes_again_after_eight_days_does_not_run(e
 
 @pytest.mark.long
 @pytest.mark.usefixtures("load")
-async def test_a_retried_failure_does_not_repeat_a_follow_up_that_is_removed(embedded, tmp_path):
-    forgetful, repaired = sys.modules[MODULE], tmp_path / "repaired"
-    command = [sys.executable, ROOT / "cmd" / "orbit", "task", "retry", "first"]
+async def test_a_retried_failure_does_not_repeat_an_errback_that_is_removed(embedded):
+    forgetful = sys.modules[MODULE]
+    failing = forgetful.fail.s("no").set(task_id="first").on_error(forgetful.echo.si("refund"))
+    retry = [sys.executable, ROOT / "cmd" / "orbit", "task", "retry", "first"]
     variables = {"PATH": os.environ["PATH"], **embedded.variables}
+    errback = "SELECT state FROM receiver_outbox WHERE handler = 'forgetful.echo' AND state <> 'waiting'"
 
-    async with embedded.working(app=CELERY, RECEIVER_RETENTION="1s,failed=1h"):
-        await asyncio.to_thread(forgetful.send_then_fail.apply_async, [str(repaired)], task_id="first")
-        await eventually(embedded.notes)
-        follow_up = "SELECT 1 FROM receiver_outbox WHERE handler = 'forgetful.once'"
-        await eventually(lambda: embedded.sql(follow_up), lambda rows: not rows)
-        repaired.write_text("repaired")
-        await asyncio.to_thread(subprocess.run, command, env=variables, check=True, capture_output=True)
-        await eventually(lambda: embedded.sql(f"{follow_up} AND state <> 'waiting'"))
-        assert await embedded.sql(f"{follow_up} AND state = 'discarded'")
-    assert await embedded.notes() == [("1", "")]
+    async with embedded.working(app=CELERY, RECEIVER_RETENTION="1s,failed=1h") as worker:
+        await asyncio.to_thread(failing.delay)
+        await worker.logged(message("old tasks removed"))
+        await eventually(lambda: embedded.sql(errback), lambda rows: not rows)
+        await asyncio.to_thread(subprocess.run, retry, env=variables, check=True, capture_output=True)
+
+        assert await eventually(lambda: embedded.sql(errback)) == [{"state": "discarded"}]
+        (status,) = await ran("status", variables=embedded.variables)
+        assert status.code == 0, status

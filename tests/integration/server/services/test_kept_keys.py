@@ -13,6 +13,7 @@ from orbit.sdk import CreateSubscription, EventType, HTTPError, OrbitClient, Tas
 from orbit.sdk.submission import task_of
 from orbit.server.services import kept_keys, retention
 from tests.support.database.admin import sql
+from tests.support.platform.clients import saved
 from tests.support.processes.waiting import eventually
 
 pytestmark = pytest.mark.oceanbase
@@ -50,8 +51,8 @@ class Shop:
 
 
 @pytest.fixture
-async def shop(node, credentials, platform_dsn):
-    async with OrbitClient(node.base_url, credentials) as client:
+async def shop(tmp_path, node, credentials, platform_dsn):
+    async with OrbitClient(node.base_url, saved(tmp_path / "credentials.json", credentials)) as client:
         yield Shop(client, platform_dsn)
 
 
