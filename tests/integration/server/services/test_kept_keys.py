@@ -130,6 +130,12 @@ async def test_the_key_of_a_schedules_run_is_kept(shop):
     assert await shop.count("tasks") == 0
 
 
+async def test_the_key_of_a_backfill_is_kept(shop):
+    await shop.ended("nightly@2026-01-01T00:00:00Z")
+    await shop.remove()
+    assert (await shop.removed("nightly@2026-01-01T00:00:00Z", shop.task())).succeeded
+
+
 async def test_a_submission_that_waits_for_the_removal_finds_the_key(shop, monkeypatch):
     await shop.ended("paid")
     remove_tasks, repeated = retention._remove_tasks, []
