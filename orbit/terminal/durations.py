@@ -59,14 +59,26 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 takes 
         return duration
 
 
-def doubt_about(text: str) -> str | None:
-    """Return how the author of a valid duration may have misread it, or None."""
-    parts = _PART.findall(_plain(text))
-    if parts[0][1] == "m":  # in 1h30m, nobody takes it for months
-        return "m means minutes, not months"
+class Period(Duration):
+    """An age after which something is deleted. That cannot be undone, so a spelling with two readings is refused."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> timedelta:
+        """Convert the text of an argument."""
+        if isinstance(value, str) and (ambiguity := _ambiguity_of(value)):
+            self.fail(ambiguity, param, ctx)
+        return super().convert(value, param, ctx)
+
+
+def _ambiguity_of(text: str) -> str | None:
+    parts = _PART.findall(plain) if _WHOLE.fullmatch(plain := _plain(text)) else []
+    if not parts or any(unit == "M" or unit.lower() not in _SPELLINGS for _, unit in parts):
+        return None  # `Duration` refuses it
+    count, first_unit = parts[0]
+    if first_unit == "m":  # in 1h30m, nobody takes it for months
+        return f"m can mean minutes or months; write {count}min for minutes, or {float(count) * 31:.0f}d for months"
     # The parts of one duration, such as 1d 12h, are each less than the unit before them.
     if any(_length(*later) >= _length("1", unit) for (_, unit), later in pairwise(parts)):
-        return "times that follow each other are added up"
+        return "can mean two times or their sum; write one time, with the largest unit first, such as 37d or 1d 12h"
     return None
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from orbit.terminal.durations import Duration
+from orbit.terminal.durations import Period
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import TaskIdArgument
 from orbit.terminal.times import Since
@@ -72,7 +72,7 @@ def dismiss() -> None:
 )
 @click.option(
     "--older-than",
-    type=Duration(MIN_PRUNE_AGE, MAX_PRUNE_AGE),
+    type=Period(MIN_PRUNE_AGE, MAX_PRUNE_AGE),
     help="The minimum age of what is removed, such as 90d; at least 1d. Required, except with --key.",
 )
 @click.option("--dry-run", is_flag=True, help="Change nothing, and say what would be removed.")

@@ -32,7 +32,6 @@ from receiver.core.config.retention import (
     MESSAGES_VARIABLE,
     RETENTION_VARIABLE,
     Retention,
-    default_message_retention,
     parse_message_retention,
     parse_retention,
 )
@@ -163,8 +162,6 @@ class ConsumeSettings(Settings):
     @property
     def message_retention(self) -> timedelta | None:
         """How long `receiver work` keeps the messages of `first_time`, or None if it removes none."""
-        if self.chosen_message_retention is None:
-            return default_message_retention(self.retention)
         return None if self.chosen_message_retention == "off" else self.chosen_message_retention
 
     @property

@@ -40,6 +40,7 @@ from receiver.core.command.run import (
     EXIT_FAILURE,
     EXIT_USAGE,
     current_options,
+    exit_on_error,
     fail,
     print_stderr,
     read_settings,
@@ -50,7 +51,7 @@ from receiver.core.consume.run import DRAIN_S, consume
 from receiver.core.consume.subscription import retry_while_unavailable
 from receiver.core.fatal_errors import log_fatal_error
 from receiver.core.handler.call import HANDLER_VARIABLE
-from receiver.core.ignored_settings import describe_ambiguous_retention, warn_of_ignored_settings
+from receiver.core.ignored_settings import check_retention_setting, warn_of_ignored_settings
 from receiver.core.settings import load_consume_settings, warn_of_weak_tls
 from receiver.core.setup.patches import check_patches
 from receiver.dashboard.commands.page_servers import make_dashboard_server
@@ -110,6 +111,8 @@ def work(
     if wait:
         wait_for_services(http, lambda shutdown: drain_when_pipe_closes(reload_pipe, shutdown, HARD_S))
     settings = read_settings(load_consume_settings)
+    with exit_on_error():
+        check_retention_setting(settings)
     app = settings.handler
     assert isinstance(app, App)
     if not app.handlers:
@@ -139,8 +142,6 @@ def work(
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
     check_patches()
-    if reason := describe_ambiguous_retention(os.environ, settings.retention):
-        _log.warning("retention may not be as meant", reason=reason)
     banner = StartupBanner(
         app, celery_worker.hostname if celery_worker is not None else f"{socket.gethostname()}:{os.getpid()}"
     )

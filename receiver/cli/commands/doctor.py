@@ -14,6 +14,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, importing_application
 from orbit.runtime.output import write_lines
+from orbit.runtime.settings import SettingsError
 from orbit.runtime.variables import VARIABLES
 from orbit.sdk import OrbitClient
 from orbit.terminal.durations import in_words
@@ -27,7 +28,7 @@ from receiver.core.command.orbit_access import get_orbit_variables, may_start_or
 from receiver.core.command.run import EXIT_FAILURE, connect_orbit_and_database, run_or_exit
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.fatal_errors import expected_errors, explain_error
-from receiver.core.ignored_settings import describe_ambiguous_period, describe_ambiguous_retention
+from receiver.core.ignored_settings import check_retention_setting
 from receiver.core.retention.requirements import find_unmet_requirements
 from receiver.core.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
 from receiver.core.setup import StartRefused, advice
@@ -124,7 +125,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
             settings = replace(settings, inbox_only=True)
         yield check
     if settings is not None and can_start:
-        for check in await _check_retention(settings, variables):
+        for check in await _check_retention(settings):
             yield check
         for check in _checks_from_survey(await survey_receiver(settings, http=None)):
             yield check
@@ -159,10 +160,14 @@ async def _check_subscription(settings: ConsumeSettings) -> tuple[ConsumeSetting
     return settings, Check(CheckState.OK, "subscription")
 
 
-async def _check_retention(settings: ConsumeSettings, variables: Mapping[str, str]) -> list[Check]:
+async def _check_retention(settings: ConsumeSettings) -> list[Check]:
     """Check that `receiver work` can delete old tasks, if it is configured to do so."""
     if settings.retention is None:
         return []
+    try:
+        check_retention_setting(settings)
+    except SettingsError as error:
+        return [Check(CheckState.FAILED, "retention", str(error))]
     try:
         async with connect_orbit_and_database(settings, "receiver-doctor") as (client, lane):
             failures = [
@@ -170,9 +175,6 @@ async def _check_retention(settings: ConsumeSettings, variables: Mapping[str, st
             ]
     except expected_errors() as error:
         return [Check(CheckState.FAILED, "retention", explain_error(error))]
-    ambiguities = describe_ambiguous_retention(variables, settings.retention), describe_ambiguous_period(settings)
-    if not failures and any(ambiguities):
-        return [Check(CheckState.WARNING, "retention", ambiguity) for ambiguity in ambiguities if ambiguity]
     keep_finished, keep_failed = map(in_words, settings.retention)
     return failures or [
         Check(CheckState.OK, "retention", f"`receiver work` keeps tasks for {keep_finished}, if failed {keep_failed}")

@@ -14,9 +14,7 @@ MESSAGES_VARIABLE: Final = "RECEIVER_MESSAGE_RETENTION"
 _SHORTEST: Final = timedelta(seconds=1)
 _LONGEST: Final = timedelta(days=36_500)
 _SHORTEST_FOR_MESSAGES: Final = timedelta(days=1)
-"""If a message is deleted too early, its duplicate is applied again. So this minimum also protects a user who writes
-`6m` for six months, although it means six minutes."""
-_DEFAULT_FOR_MESSAGES: Final = timedelta(days=35)
+"""If a message is deleted too early, its duplicate is applied again."""
 _FAILED_SEPARATOR: Final = re.compile(r",\s*failed\s*=")
 _FORMAT_HINT: Final = "write 7d for all tasks, 7d,failed=30d to keep failed ones longer, or off"
 
@@ -35,7 +33,8 @@ def parse_retention(text: str) -> Retention | Literal["off"]:
     """Read `7d`, `7d,failed=30d` or `off`. Raises SettingsError."""
     if text.strip().lower() == "off":
         return "off"
-    durations = [_parse_duration(part, RETENTION_VARIABLE, _SHORTEST, _FORMAT_HINT) for part in split_durations(text)]
+    parts = _FAILED_SEPARATOR.split(text, maxsplit=1)
+    durations = [_parse_duration(part, RETENTION_VARIABLE, _SHORTEST, _FORMAT_HINT) for part in parts]
     retention = Retention(finished=durations[0], failed=durations[-1])
     if retention.failed < retention.finished:
         raise SettingsError(RETENTION_VARIABLE, "must keep failed tasks at least as long as the others")
@@ -49,25 +48,30 @@ def parse_message_retention(text: str) -> timedelta | Literal["off"]:
     return _parse_duration(text, MESSAGES_VARIABLE, _SHORTEST_FOR_MESSAGES, "write a time such as 90d, or off")
 
 
-def default_message_retention(task_retention: Retention | None) -> timedelta | None:
-    """Return how long a worker keeps messages if RECEIVER_MESSAGE_RETENTION is not set, or None for ever."""
-    return None if task_retention is None else max(_DEFAULT_FOR_MESSAGES, task_retention.failed)
+def refuse_empty_setting(django_settings: object, chosen: object, *, embedded: bool) -> None:
+    """Raise SettingsError if tasks would be removed by default, although Django's settings name the retention.
 
-
-def split_durations(text: str) -> list[str]:
-    return _FAILED_SEPARATOR.split(text, maxsplit=1)
+    Its value is then None or empty, which in other settings of Django often means "for ever". With a separate Orbit,
+    that is what the default does.
+    """
+    if embedded and chosen is None and hasattr(django_settings, RETENTION_VARIABLE):
+        raise SettingsError(
+            RETENTION_VARIABLE,
+            'is None or empty, which can mean "keep all tasks" or "the default"; write "off" for the first,'
+            ' or "7d,failed=30d" for the second',
+        )
 
 
 def _parse_duration(text: str, variable: str, shortest: timedelta, format_hint: str) -> timedelta:
     # Most processes that read the settings have no command line, and need not load click.
     from click import BadParameter
 
-    from orbit.terminal.durations import Duration
+    from orbit.terminal.durations import Period
 
-    # `Duration` adds up the parts of a text, so it would read 7d,30d as 37 days.
+    # `Period` adds up the parts of a text, so it would read 7d,30d as 37 days.
     if re.search(r",\s*\d", text):
         raise SettingsError(variable, f"has two times without names; {format_hint}")
     try:
-        return Duration(shortest, _LONGEST).convert(text, None, None)
+        return Period(shortest, _LONGEST).convert(text, None, None)
     except BadParameter as error:
         raise SettingsError(variable, f"{error.message}; {format_hint}") from None

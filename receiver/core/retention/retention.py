@@ -23,7 +23,6 @@ from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from orbit.sdk import OrbitError
-from receiver.core.ignored_settings import describe_ambiguous_period
 from receiver.core.records import state
 from receiver.core.records.access import RowReader
 from receiver.core.records.outbox import pruning as outbox
@@ -93,8 +92,6 @@ class RetentionJob:
 
     @watched("retention")
     async def run(self, retention: Retention | None) -> Never:
-        if reason := describe_ambiguous_period(self.settings):
-            _log.warning("retention may not be as meant", reason=reason)
         every_s = min(PASS_INTERVAL, retention.finished if retention else PASS_INTERVAL).total_seconds()
         await asyncio.sleep(min(every_s, FIRST_PASS_WITHIN_S) * random.uniform(0.5, 1))  # noqa: S311 - spreads the workers
         while True:

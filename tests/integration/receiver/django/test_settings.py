@@ -126,7 +126,6 @@ async def test_a_worker_with_an_embedded_orbit_follows_the_settings(embedded, wa
         ]
         (attempt,) = await embedded.sql("SELECT leased_at, lease_until FROM orbit_attempts")
         assert attempt["lease_until"] - attempt["leased_at"] >= timedelta(minutes=3)
-        assert not any(map(message("retention may not be as meant"), worker.log))
     _, said = await ran(way, "receiver doctor", embedded.dsn, settings)
     assert f"keeps tasks for {37 * 24 * 60 + 6}m" in said
 
@@ -142,15 +141,11 @@ async def test_an_option_overrides_a_variable_which_overrides_a_setting(embedded
     assert (code, "RECEIVER_HTTP" in said) == (2, True)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("value", "means"), [(None, "7 days"), ("6m", "6 minutes"), ("7d 30d", "37 days")])
-async def test_a_worker_warns_of_a_retention_that_can_be_misread(embedded, value, means):  # noqa: F811
+@pytest.mark.parametrize(("value", "spelling"), [(None, '"off"'), pytest.param("6m", "6min", marks=pytest.mark.long)])
+async def test_a_worker_refuses_a_retention_that_can_be_misread(embedded, value, spelling):  # noqa: F811
     settings = {"RECEIVER_HANDLER": APP, "RECEIVER_RETENTION": value}
-    async with started("manage.py", "receiver work", embedded.dsn, settings) as worker:
-        await worker.logged(message("working"))
-    (warning,) = filter(message("retention may not be as meant"), worker.log)
-    assert warning["level"] == "warning"
-    assert re.match(f"RECEIVER_RETENTION: .* removed after {means}", warning["reason"])
+    code, said = await ran("manage.py", "receiver work", embedded.dsn, settings)
+    assert (code, spelling in said) == (2, True), said
 
 
 @proves("ORBIT_URL", "ORBIT_CREDENTIALS_FILE", "ORBIT_SUBSCRIPTION_ID", "ORBIT_RECEIVER_DSN")

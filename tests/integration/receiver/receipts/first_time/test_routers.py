@@ -148,19 +148,14 @@ async def test_the_named_connection_has_its_own_keys(site):
     assert await admin.sql(site.billing, KEYS) == [("young",)]
 
 
-async def test_a_retention_of_none_warns_and_prunes_each_database(site):
+async def test_a_worker_prunes_each_database(site):
     await site.manage("receiver", "init", "--embedded")
-    site.configure(f"RECEIVER_HANDLER = {APP!r}\nRECEIVER_MESSAGE_RETENTION = None")
+    site.configure(f"RECEIVER_HANDLER = {APP!r}\nRECEIVER_MESSAGE_RETENTION = '35d'")
     await site.manage(*MIGRATE)
     await admin.sql(site.billing, ADD_OLD)
     async with site.start("receiver", "work") as worker:
         await worker.logged(message("old messages removed"), within_s=120)
-        (check,) = await site.warnings_of_doctor("retention")
     assert await admin.sql(site.billing, KEYS) == []
-    (warning,) = filter(message("retention may not be as meant"), worker.log)
-    assert warning["reason"] == check["detail"]
-    assert "RECEIVER_MESSAGE_RETENTION: None" in warning["reason"]
-    assert "after 35 days" in warning["reason"]
 
 
 @pytest.mark.long

@@ -76,15 +76,24 @@ async def test_the_command_only_needs_the_database_and_an_account_that_may_delet
     assert await left(receiver) == {"young"}
 
 
-async def test_a_short_period_for_tasks_removes_no_young_message(receiver, variables):
+async def test_a_worker_removes_messages_by_their_own_period(receiver, variables):
     await add(receiver, old=36, young=34)
     variables |= {"ORBIT_RECEIVER_PRUNE_DSN": variables["ORBIT_RECEIVER_DSN"], "RECEIVER_RETENTION": "1s"}
     answers = await ran("init --subscribe", "prune --older-than 1d --tasks", variables=variables)
     assert ([answer.code for answer in answers], await left(receiver)) == ([0, 0], {"old", "young"})
 
+    variables["RECEIVER_MESSAGE_RETENTION"] = "35d"
     async with ReceiverProcess("work", "tests.support.receiver.apps.jobs:app", variables=variables) as worker:
         await worker.logged(message("old messages removed"), within_s=120)
     assert await left(receiver) == {"young"}
+
+
+async def test_without_a_period_of_their_own_messages_stay(receiver, variables):
+    await add(receiver, old=36, ancient=3600)
+    settings = load_consume_settings(variables | {"RECEIVER_RETENTION": "7d"})
+    async with OrbitClient.from_environment(variables) as client, LanePool(settings.dsn, 2, name="test") as lanes:
+        await remove_messages(RetentionJob(client, lanes, settings, Fence(settings.scope).check))
+    assert await left(receiver) == {"old", "ancient"}
 
 
 async def test_a_worker_only_needs_delete_once_a_message_is_old(receiver, variables):
@@ -96,7 +105,7 @@ async def test_a_worker_only_needs_delete_once_a_message_is_old(receiver, variab
 
     run = receiver.dsns.run
     await add(receiver, young=34)
-    await remove_as_worker()
+    await remove_as_worker(RECEIVER_MESSAGE_RETENTION="35d")
     with pytest.raises(RepairRefused, match="DELETE on receiver_messages"):
         await remove_as_worker(RECEIVER_MESSAGE_RETENTION="30d")
 

@@ -2,14 +2,17 @@
 
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit.runtime.settings import SettingsError
 from orbit.terminal.durations import spelled_out
-from receiver.core.ignored_settings import describe_ambiguous_retention
+from receiver.cli.repairing import prune
+from receiver.core.config.retention import refuse_empty_setting
 from receiver.core.settings import find_wrong_settings, load_consume_settings
 
 VARIABLES = {
@@ -47,53 +50,70 @@ def test_a_doubtful_setting_is_refused(text):
     assert list(find_wrong_settings(variables)) == [str(caught.value)]
 
 
-def doubt(text):
-    variables = VARIABLES | {"RECEIVER_RETENTION": text}
-    return describe_ambiguous_retention(variables, load_consume_settings(variables).retention)
+def retention_of(text):
+    return load_consume_settings(VARIABLES | {"RECEIVER_RETENTION": text}).retention
 
 
+@pytest.mark.parametrize("name", ["RECEIVER_RETENTION", "RECEIVER_MESSAGE_RETENTION"])
 @pytest.mark.parametrize(
-    ("text", "means"),
+    ("text", "spellings"),
     [
-        ("6m", "after 6 minutes."),
-        ("6m 15d", "after 15 days 6 minutes."),
-        ("6m,failed=1d", "after 6 minutes, and failed ones after 1 day."),
-        ("7d 30d", "after 37 days."),
-        ("30 days and 7 days", "after 37 days."),
-        ("1w 30d", "after 37 days."),
-        ("12h 7d", "after 7 days 12 hours."),
-        ("1h,failed=7d 30d", "after 1 hour, and failed ones after 37 days."),
+        ("6m", "6min .* 186d"),
+        ("6m 15d", "6min .* 186d"),
+        ("2000m", "2000min"),
+        ("7d 30d", "37d"),
+        ("30 days and 7 days", "37d"),
+        ("12h 7d", "1d 12h"),
+        ("None", "off"),
     ],
 )
-def test_a_setting_that_can_be_misread_is_spelled_out(text, means):
-    assert doubt(text).startswith("RECEIVER_RETENTION: ")
-    assert means in doubt(text)
+def test_a_period_with_two_readings_is_refused_with_clear_spellings(name, text, spellings):
+    with pytest.raises(SettingsError, match=f"{name}: .*{spellings}"):
+        load_consume_settings(VARIABLES | {name: text})
 
 
-@pytest.mark.parametrize("text", ["", "off", "7d", "6min", "6 minutes", "1h30m", "1d 12h", "1w 3d", "7d,failed=30d"])
-def test_a_clear_setting_gets_no_warning(text):
-    assert doubt(text) is None
+def test_the_period_for_failed_tasks_is_checked_too():
+    with pytest.raises(SettingsError, match="6min"):
+        retention_of("1s,failed=6m")
+
+
+def test_prune_refuses_an_age_with_two_readings():
+    answer = CliRunner().invoke(prune, ["--older-than", "2000m"])
+    assert (answer.exit_code, "2000min" in answer.output) == (2, True)
+
+
+@pytest.mark.parametrize("text", ["7d", "6min", "6 minutes", "1h30m", "1d 12h", "1w 3d", "7d,failed=30d"])
+def test_a_clear_period_is_accepted(text):
+    assert retention_of(text)
+
+
+def test_none_in_djangos_settings_is_only_refused_where_it_would_remove_tasks():
+    with_none = SimpleNamespace(RECEIVER_RETENTION=None)
+    with pytest.raises(SettingsError, match='"off"'):
+        refuse_empty_setting(with_none, None, embedded=True)
+    refuse_empty_setting(with_none, None, embedded=False)
+    refuse_empty_setting(with_none, "off", embedded=True)  # a variable overrides the setting
+    refuse_empty_setting(SimpleNamespace(), None, embedded=True)
 
 
 @given(st.integers(1000, 36_500 * DAY_S * 1000))
-def test_a_timedelta_of_django_keeps_its_length_and_gets_no_warning(milliseconds):
+def test_a_timedelta_of_django_keeps_its_length(milliseconds):
     text = spelled_out(length := timedelta(milliseconds=milliseconds))
     assert load_consume_settings(VARIABLES | {"RECEIVER_RETENTION": text}).retention == (length, length)
-    assert doubt(text) is None
 
 
 @pytest.mark.parametrize("length", [timedelta(), timedelta(days=-7), timedelta.max])
 def test_a_timedelta_beyond_the_limits_is_told_them(length):
     with pytest.raises(SettingsError, match="between 1s and 36500d"):
-        doubt(spelled_out(length))
+        retention_of(spelled_out(length))
 
 
 @pytest.mark.parametrize(
     ("of_tasks", "of_messages", "embedded", "days"),
     [
-        ("", "", True, 35),
-        ("1s", "", False, 35),
-        ("7d,failed=90d", "", True, 90),
+        ("", "", True, None),
+        ("1s", "", False, None),
+        ("7d,failed=90d", "", True, None),
         ("", "", False, None),
         ("off", "", True, None),
         ("off", "2d", False, 2),
@@ -101,7 +121,7 @@ def test_a_timedelta_beyond_the_limits_is_told_them(length):
         ("7d", "off", True, None),
     ],
 )
-def test_only_their_own_setting_keeps_messages_for_less_than_35_days(of_tasks, of_messages, embedded, days):
+def test_only_their_own_setting_removes_messages(of_tasks, of_messages, embedded, days):
     variables = VARIABLES | {"RECEIVER_RETENTION": of_tasks, "RECEIVER_MESSAGE_RETENTION": of_messages}
     assert replace(load_consume_settings(variables), embedded=embedded).message_retention == (
         days and timedelta(days=days)
