@@ -106,6 +106,13 @@ def test_sizing_has_a_line_for_each_growing_table():
     assert named >= {"tasks", "events", "receiver_inbox", "receiver_outbox"}
 
 
+def test_kept_keys_compares_a_full_table_with_an_empty_one():
+    words = [sys.executable, "-m", "bench.kept_keys", "--keys=1000", "--rounds=1", "--tasks=3"]
+    done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert all(part in done.stdout for part in ("bytes each", "PRIMARY", "full table", "empty table"))
+
+
 def test_one_celery_application_stores_all_results_on_both_sides():
     # It fails unless each task has succeeded.
     lines = {line["unit"]: line for line in bench("application")}
