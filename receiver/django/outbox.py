@@ -13,6 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, IntegrityError, connections
 from django.db.transaction import TransactionManagementError
 
+from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.records.outbox.advice import outbox_advice
 from receiver.django.installed import (
     ALIAS_SETTING,
@@ -35,13 +36,6 @@ if TYPE_CHECKING:
 
 __all__ = ["submit"]
 
-_HANDLER_PARAMETER: Final = "%(handler)s"
-_HANDLER_IF_SAME_DATABASE: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER_PARAMETER}, NULL)"
-"""Replaces the task's name in the INSERT, to detect without another query that the connection has changed to another
-database, such as a tenant's. The value is then NULL, which the column refuses.
-
-LOWER is needed because some servers store the names of databases in lower case.
-"""
 # This needs --skip-checks, because Django's checks import urls.py before migrating. If that import sends a task, it
 # would fail on the missing table again.
 _MIGRATE_COMMAND: Final = "`python manage.py migrate receiver --skip-checks`"
@@ -84,38 +78,37 @@ def write(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) -> 
         )
         error.row = row
         raise error
+    if before:  # only the task's INSERT checks its database by itself
+        _require_expected_database(connection)
     insert(row, connection, before)
 
 
 def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[CompanionWrite] = ()) -> None:
     if row is None:
-        execute(before, connection)
+        _execute(before, connection)
         return
     if keys := after.required_keys(row):
         with connection.cursor() as cursor:
             cursor.execute(_qualify_if_shared(query_for_keys(keys, row["queue_id"]), connection), ())
             after.check_keys_exist(keys, cursor.fetchall())
-    database, sql = configured_database_name(connection), insert_for(row)
-    if _is_outbox_shared() is not None or not database:
-        execute([*before, (sql, row)], connection)
-    else:
-        # The project has not said whether its databases share one outbox. If the connection turns out to be in another
-        # database, the task goes into that one's outbox, with a warning.
-        try:
-            execute(
-                [*before, (sql.replace(_HANDLER_PARAMETER, _HANDLER_IF_SAME_DATABASE), row | {"database": database})],
-                connection,
-            )
-        except IntegrityError as error:
-            if not tenants.is_wrong_database_error(error):
-                raise
-            # MySQL has only undone the refused INSERT, so `before` is not repeated.
-            execute([(sql, row)], connection)
-            tenants.warn_once(_current_database(connection), database)
+    sql, expected = insert_for(row), _expected_database(connection)
+    try:
+        _execute([*before, (tenants.only_in(sql, expected) if expected else sql, row)], connection)
+    except IntegrityError as error:
+        if tenants.is_wrong_database_error(error):
+            _require_expected_database(connection)
+        raise
     note_write()  # a relay in this process then polls sooner
 
 
 def execute(writes: Sequence[CompanionWrite], connection: Any) -> None:
+    """Execute statements without a task on the application's connection, which can be in a tenant's database."""
+    _require_mysql(connection)
+    _require_expected_database(connection)
+    _execute(writes, connection)
+
+
+def _execute(writes: Sequence[CompanionWrite], connection: Any) -> None:
     _require_mysql(connection)
     try:
         with connection.cursor() as cursor:
@@ -140,10 +133,16 @@ def _is_outbox_shared() -> bool | None:
     return tenants.is_shared(getattr(settings, tenants.SHARED_OUTBOX_VARIABLE, None))
 
 
-def _current_database(connection: Any) -> str:
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT DATABASE()")
-        return str(cursor.fetchone()[0])
+def _expected_database(connection: Any) -> str:
+    """Return the database in which the connection must be, or an empty text if any will do."""
+    return configured_database_name(connection) if _is_outbox_shared() is None else ""
+
+
+def _require_expected_database(connection: Any) -> None:
+    # A handler's connection is always in the workers' database, and a query would make its call run alone.
+    if CURRENT_CALL.get() is None and (expected := _expected_database(connection)):
+        with connection.cursor() as cursor:
+            tenants.require_current(cursor, expected)
 
 
 def _require_mysql(connection: Any) -> None:

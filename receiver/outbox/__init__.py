@@ -14,6 +14,7 @@ The application inserts the task as a row of `receiver_outbox`. These modules bu
   dsn_connections    the same pool, and single connections, opened with ORBIT_RECEIVER_DSN
   outages            retries a running task's writes while MySQL is unavailable
   tenants            chooses the outbox if the connection has changed to another database
+  placement          applies that choice to SQLAlchemy's statements
   progress           a task's state and result, as the application reads them
 
 The *relay* is a loop in every receiver, which submits the committed rows to Orbit:

@@ -1,10 +1,10 @@
 """`outbox.task()`: a task's INSERT as a SQLAlchemy statement, which the application executes in its transaction.
 
 The rest of this module guards against the mistakes that would lose a task or submit it wrongly: a statement that is
-never executed, a connection with autocommit, and an `after` with an unknown key. For that, importing this module adds
-event listeners to all SQLAlchemy engines. They leave the application's own statements alone. The import also wraps
-`Session.get_bind`, so that a session with `binds` (an engine for each model or table) finds an engine for the outbox.
-For a session with a replica, see `routing`.
+never executed, a connection with autocommit or in a tenant's database, and an `after` with an unknown key. For that,
+importing this module adds event listeners to all SQLAlchemy engines. They leave the application's own statements alone.
+The import also wraps `Session.get_bind`, so that a session with `binds` (an engine for each model or table) finds an
+engine for the outbox. For a session with a replica, see `routing`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from orbit.sdk import InvalidRequest
 from receiver.core.handler.current import BEFORE_SUBMIT_CHECKS, CURRENT_CALL
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.records.outbox.advice import outbox_advice
-from receiver.outbox import after
+from receiver.outbox import after, placement, tenants
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.poll_timer import note_write
 from receiver.outbox.records.inserts import query_for_keys
@@ -183,9 +183,32 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
 
 @event.listens_for(Engine, "do_execute")
-def _require_awaited_keys(cursor: Any, _text: str, _values: object, context: Any) -> None:
-    if isinstance(insert := context.invoked_statement, TaskInsert) and insert.awaited_keys:
-        cursor.execute(query_for_keys(insert.awaited_keys, insert.queue_id))
+def _execute_in_right_database(cursor: Any, text: str, values: object, context: Any) -> bool:
+    """Return whether this has executed the statement in SQLAlchemy's place. No later listener is called then."""
+    statement = context.invoked_statement
+    if not isinstance(statement, TaskInsert | _CompanionStatement | _ProgressQuery):
+        return False
+    place = placement.find_place(context)
+    placed = placement.qualify(text, place)
+    if isinstance(statement, TaskInsert):
+        _require_awaited_keys(cursor, statement, place)
+        placed = tenants.only_in(placed, place.expected) if place.expected else placed
+    elif isinstance(statement, _CompanionStatement) and place.expected:
+        tenants.require_current(cursor, place.expected)
+    if placed == text:
+        return False
+    try:
+        context.dialect.do_execute(cursor, placed, values, context)
+    except context.dialect.loaded_dbapi.Error as error:
+        if place.expected and tenants.is_wrong_database_error(error):
+            tenants.require_current(cursor, place.expected)
+        raise
+    return True
+
+
+def _require_awaited_keys(cursor: Any, insert: TaskInsert, place: placement.Place) -> None:
+    if insert.awaited_keys:
+        cursor.execute(placement.qualify(query_for_keys(insert.awaited_keys, insert.queue_id), place), ())
         after.check_keys_exist(insert.awaited_keys, cursor.fetchall())
 
 

@@ -5,7 +5,8 @@ Whether it has one cannot be known here, so the application says it with RECEIVE
 
 - With 1, all tasks go into the outbox of the configured database, and senders use `qualify_tables`.
 - With 0, each database has its own outbox and worker.
-- Without the setting, a task goes into the current database, and senders call `warn_once` if that is another one.
+- Without the setting, a write in another database than the configured one is refused. Sharing cannot be the default,
+  because a task that expects its tenant's worker would run on the wrong database.
 """
 
 from __future__ import annotations
@@ -13,21 +14,15 @@ from __future__ import annotations
 import os
 import re
 from functools import lru_cache
-from logging import getLogger
-from typing import Final
+from typing import Any, Final
 
+from orbit.error_numbers import NULL_NOT_ALLOWED
 from orbit.runtime.settings import Environment, SettingsError, unless_blank
 
 SHARED_OUTBOX_VARIABLE: Final = "RECEIVER_SHARED_OUTBOX"
 
 _BEFORE_TABLE_NAME: Final = re.compile(r"\b(INTO|FROM|JOIN|UPDATE) (?=receiver_)")
-_WARNING: Final = (
-    "A task was written into the outbox of the database %r, but the configured database is %r, whose workers will never"
-    f" run it. Set {SHARED_OUTBOX_VARIABLE} to 1 to write all tasks into that one, or to 0 if each database has a"
-    " worker of its own."
-)
-
-_standard_log: Final = getLogger("receiver.outbox")  # a web process has the application's logging, not ours
+_CREATED_AT: Final = re.compile(r"UTC_TIMESTAMP\(6\)", re.IGNORECASE)
 
 
 def is_shared(setting: object = None) -> bool | None:
@@ -53,19 +48,33 @@ def qualify_tables(sql: str, database: str) -> str:
     return _BEFORE_TABLE_NAME.sub(lambda match: f"{match[1]} `{quoted}`.", sql)
 
 
-def is_wrong_database_error(error: BaseException) -> bool:
-    """Whether MySQL has refused a task's INSERT because the connection is not in the configured database.
+@lru_cache(256)
+def only_in(insert: str, database: str) -> str:
+    """Return a task's INSERT that fails in any other database, so that the usual case needs no further statement.
 
-    A sender can write its INSERT so that the column `handler` is NULL in any other database, which causes error 1048.
-    So the usual case needs no second statement to ask for the current database.
+    It then gives NULL to the column `created_at`. LOWER is for servers that store the names of databases in lower case.
     """
-    match error.args:
-        case (1048, str(message)):
-            return "'handler'" in message
-    return False
+    is_there = f"LOWER(DATABASE()) = LOWER(_utf8mb4 X'{database.encode().hex()}')"
+    return _CREATED_AT.sub(rf"IF({is_there}, \g<0>, NULL)", insert, count=1)
 
 
-@lru_cache(1024)
-def warn_once(current: str, configured: str) -> None:
-    """The cache makes this warn once for each pair of databases."""
-    _standard_log.warning(_WARNING, current, configured)
+def is_wrong_database_error(error: BaseException) -> bool:
+    """Whether MySQL has refused an INSERT from `only_in`."""
+    # Reading a text that mysqlclient could not decode kills the process, so the number comes first.
+    return error.args[:1] == (NULL_NOT_ALLOWED,) and "'created_at'" in str(error.args[-1])
+
+
+def require_current(cursor: Any, configured: str) -> None:
+    """Raise SettingsError if the cursor's connection is in another database."""
+    cursor.execute("SELECT DATABASE()")
+    require_configured(cursor.fetchall()[0][0] or "", configured)
+
+
+def require_configured(database: str, configured: str) -> None:
+    if database.lower() != configured.lower():
+        raise SettingsError(
+            SHARED_OUTBOX_VARIABLE,
+            f"is not set, and this would write into the outbox of the database {database!r}, which the workers of"
+            f" {configured!r} never read. Set it to 1 to write all tasks into theirs, or to 0 if each database has a"
+            " worker of its own",
+        ) from None

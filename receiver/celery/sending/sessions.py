@@ -6,21 +6,15 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, suppress
-from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import Connection, func, null
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy import Connection
 from sqlalchemy.orm import Session
 
-from orbit.mysql.dsn import DSN
-from orbit.runtime.settings import Environment, SettingsError
 from receiver.celery.database import database_variables
 from receiver.celery.sending.transactions import FOR_TASK
-from receiver.core.config.names import DSN_VARIABLE
 from receiver.core.handler.binds import bind_for_write
-from receiver.core.handler.current import CURRENT_CALL
-from receiver.outbox import tenants
+from receiver.outbox.placement import VARIABLES_OPTION
 from receiver.outbox.statement import build_companion_statement, build_insert, excuse_newest_statement
 
 if TYPE_CHECKING:
@@ -98,47 +92,7 @@ def _bind_only_for_flushes(session: Session, statement: Any) -> Engine | Connect
 
 
 def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
-    shared = tenants.is_shared()
-    # A result function runs on the receiver's own connection, which is always in the workers' database.
-    uses_current_database = shared is False or CURRENT_CALL.get() is not None
-    database = None if uses_current_database else _configured_database(needed=bool(shared))
-    for sql, values in before:
-        text = tenants.qualify_tables(sql, database) if shared and database else sql
-        _execute(session, build_companion_statement((text, values)))
-    if row is None:
-        return None
-    insert = build_insert(row)
-    if database is None:
-        return _execute(session, insert)
-    if shared:
-        return _execute(session, insert, execution_options={"schema_translate_map": {None: database}})
-    # The application has not said which outbox it wants, so it must be warned if this is not the workers' database. To
-    # save a query in the usual case, the INSERT itself tests that: in any other database, it gives NULL to the column
-    # `handler` (the task's name), which MySQL refuses. Only then does the plain INSERT follow, with the warning.
-    handler_or_null = func.IF(func.lower(func.database()) == func.lower(database), row["handler"], null())
-    try:
-        return _execute(session, insert.values(handler=handler_or_null))
-    except IntegrityError as error:
-        if error.orig is None or not tenants.is_wrong_database_error(error.orig):
-            raise
-    result = _execute(session, insert)
-    tenants.warn_once(_execute(session, build_companion_statement(("SELECT DATABASE()", {}))).scalar(), database)
-    return result
-
-
-def _configured_database(*, needed: bool) -> str | None:
-    """Return the name of the workers' database. If it is unknown, return None, or raise SettingsError if `needed`.
-
-    A process that only sends with `joining` need not have the workers' DSN, or be allowed to read its file.
-    """
-    try:
-        return _database_in(Environment(database_variables()).secret(DSN_VARIABLE))
-    except ValueError as error:
-        if needed:
-            raise SettingsError(tenants.SHARED_OUTBOX_VARIABLE, f"needs the workers' database: {error}") from None
-        return None
-
-
-@lru_cache(1)
-def _database_in(dsn: str) -> str | None:
-    return DSN.parse(dsn, source=DSN_VARIABLE).database
+    options = {VARIABLES_OPTION: database_variables}
+    for companion in before:
+        _execute(session, build_companion_statement(companion), execution_options=options)
+    return None if row is None else _execute(session, build_insert(row), execution_options=options)
