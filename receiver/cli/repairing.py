@@ -19,6 +19,7 @@ MAX_PRUNE_AGE: Final = timedelta(days=36500)
 
 
 @click.command(cls=LazyCommand, work="receiver.cli.commands.bind:bind", epilog=examples("receiver bind"))
+@click.option("--take-outbox", is_flag=True, help="Take the outbox from another Orbit application.")
 def bind() -> None:
     """Bind the subscription to this name, database and handler.
 
@@ -30,7 +31,9 @@ def bind() -> None:
     A copy of the database under another name needs this too. It then takes the original's place, so never run it on a
     staging copy that has production's credentials for Orbit.
 
-    It also lets a receiver of another Orbit application submit the outbox's tasks.
+    Only one Orbit application submits the outbox's tasks. To change it, let its tasks finish, run this with
+    --take-outbox and the new credentials, and restart the receivers. Tasks that wait in the outbox are then set aside
+    for `receiver outbox retry` or `discard`.
     """
 
 

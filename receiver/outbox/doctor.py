@@ -3,13 +3,12 @@
 from collections.abc import AsyncIterator
 from typing import Final
 
-from msgspec import Raw
-
 from orbit.mysql.lane import Lane
 from orbit.protocol.errors import ErrorCode
-from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
+from orbit.sdk import HTTPError, OrbitClient, OrbitError
 from receiver.core.command.check import Check, CheckState
 from receiver.core.settings import ConsumeSettings
+from receiver.core.setup.senders import require_submit_permission
 from receiver.outbox import commits
 
 _NO_SUBMIT_PERMISSION: Final = Check(
@@ -35,18 +34,9 @@ async def check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIte
 
 
 async def _lacks_submit_permission(settings: ConsumeSettings) -> bool:
-    """Return whether the credential lacks the permission tasks:submit, by submitting an invalid task.
-
-    Only Orbit can tell, because a credentials file says nothing about ORBIT_TOKEN. Orbit checks the permission before
-    it reads the request, and then refuses a task without a handler. So nothing is stored, and the key stays free.
-    """
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            queue_id = client.credentials.queue_id
-            invalid = SubmitTask(
-                queue_id=queue_id, handler="", handler_version="", payload_version="", payload=Raw(b"0")
-            )
-            await client.submit_task("receiver-doctor", invalid)
+            await require_submit_permission(client)
     except OrbitError as error:
         return isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED
     return False

@@ -71,7 +71,7 @@ class Leadership:
         """MySQL's id of the connection while it holds the lock, and None while this relay is not the leader."""
         self._prepared_connection_id = 0
         self._resigning = asyncio.Event()
-        self._has_lost_lock = False
+        self._has_lost_lock = self._has_withdrawn = False
 
     @property
     def can_resign_now(self) -> bool:
@@ -82,6 +82,11 @@ class Leadership:
         self.session_id = None
         self._resigning.set()
         self._poll_timer.release_watch()  # lets `_step` return from `notify_commit`
+
+    def withdraw(self) -> None:
+        """Resign, and take no further part in the election."""
+        self._has_withdrawn = True
+        self.resign()
 
     def note_lost(self, session_id: int) -> None:
         """Resign because a poll has found that this session lacks the lock. Its connection has probably ended."""
@@ -109,7 +114,7 @@ class Leadership:
                 await asyncio.sleep(commits.RETRY_AFTER_S)
 
     async def _run_election(self, allowance: Allowance, draining: asyncio.Event) -> str | None:
-        """Return why this relay cannot lead, or None after `draining`."""
+        """Return why this relay cannot lead, or None after `draining` or `withdraw`."""
         ((version,),) = await self._lanes.read(lambda tx: tx.fetch(_VERSION), budget_s=CALL_TIMEOUT_S)
         if is_oceanbase(version):
             return "OceanBase announces no commits, and keeps the named locks of a lost session for a minute"
@@ -118,7 +123,7 @@ class Leadership:
             # poll while the process is already reading on another connection. An idle receiver would otherwise open and
             # close the second one again and again.
             with allowance.keeping_one_more():
-                while not (allowance.crowded or draining.is_set()):
+                while not (allowance.crowded or draining.is_set() or self._has_withdrawn):
                     await self._step(lane, allowance)
         return commits.find_connection_shortage(allowance)
 

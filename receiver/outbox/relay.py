@@ -6,7 +6,7 @@ A row's *outcome* is submitted, refused, or waiting for another try. Rows are se
 2. *Unclaimed*: the leader may send a few rows as its poll has read them, which saves a COMMIT; see `unclaimed`.
 3. *In place*: a fallback without a lease, while a lock of the application blocks both claims and outcomes.
 
-A new receiver of another application sends nothing; see `receiver.core.setup.senders`.
+A receiver of another Orbit application sends nothing; see `receiver.core.setup.senders`.
 
 A row names its queue in Orbit, or has NO_QUEUE. Such a row belongs to the only queue whose receivers use this database.
 If there are several, it is *ambiguous*, and is refused.

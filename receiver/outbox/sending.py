@@ -77,6 +77,8 @@ class Sender:
         self._client = client
         self._removed_until = removed_until
         self._queue_id = client.credentials.queue_id
+        self.hold_back: Callable[[], Awaitable[SendResult | None]] | None = None
+        """Is called before each batch. If it returns an outcome, all rows get that, and none is sent."""
 
     def are_for_other_workers(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
         if worker is None or not rows:
@@ -93,6 +95,8 @@ class Sender:
 
         `is_ambiguous` says that the rows name no queue, although receivers of several queues use this database.
         """
+        if self.hold_back is not None and (held := await self.hold_back()) is not None:
+            return dict.fromkeys(rows, held)
         outcomes = {row: AMBIGUOUS_QUEUE for row in rows if is_ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
         try:

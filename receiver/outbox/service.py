@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Never
 
+from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime.logs import get_logger
+from orbit.sdk import OrbitError
 from receiver.core.observe.service import Service
-from receiver.core.setup.senders import TAKE_OVER_ADVICE, describe_other_senders, read_other_senders
-from receiver.outbox.relay import Relay
+from receiver.core.records.outbox.states import RowState
+from receiver.core.setup.senders import TAKE_OVER_ADVICE, Senders, describe_other_senders
+from receiver.outbox.outcome import MAX_REASON_LENGTH, classify_answer
+from receiver.outbox.records.claims import SendResult
+from receiver.outbox.relay import CALL_TIMEOUT_S, Relay
 from receiver.outbox.reused_keys import hold_reused_keys
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Coroutine, Sequence
 
     from receiver.core.consume.services import Services
 
@@ -21,7 +27,9 @@ _log: Final = get_logger("receiver.consume.run")  # users' filters know this nam
 
 class RelayService(Relay, Service):
     def __init__(self, services: Services) -> None:
-        self._settings, self._probe = services.settings, services.database.probe
+        self._settings = services.settings
+        self._senders = Senders(services.client, services.database.lanes, services.settings, CALL_TIMEOUT_S)
+        self._senders_at_start = Senders(services.client, services.database.probe.lane, services.settings)
         losses = services.loss_check.permanent_losses
         removed_until = _nothing_removed if self._settings.embedded else losses.removed_until
         super().__init__(services.client, services.database.lanes, removed_until, services.draining)
@@ -29,10 +37,30 @@ class RelayService(Relay, Service):
             self.hold_reused_keys = partial(
                 hold_reused_keys, services.client, services.database.lanes, self._settings.subscription_id
             )
+            self._sender.hold_back = self._hold_back_unless_sender
 
     async def start(self) -> None:
-        if other_senders := await read_other_senders(self._probe.lane, self._settings):
+        with suppress(OrbitError):  # the first batch asks again
+            if other_senders := await self._senders_at_start.find_others():
+                self._leave_outbox_to(other_senders)
+
+    async def _hold_back_unless_sender(self) -> SendResult | None:
+        """Another application can take the outbox over while this relay runs."""
+        try:
+            other_senders = await self._senders.confirm(partial(self._lanes.run, budget_s=CALL_TIMEOUT_S))
+        except OrbitError as error:
+            return classify_answer(error, is_only_task=False)._replace(state=RowState.WAITING)
+        except (NotCommitted, CommitUnconfirmed) as error:
+            return SendResult(RowState.WAITING, str(error)[:MAX_REASON_LENGTH])
+        if not other_senders:
+            return None
+        self._leave_outbox_to(other_senders)
+        return SendResult(RowState.WAITING)
+
+    def _leave_outbox_to(self, other_senders: Sequence[str]) -> None:
+        if self.may_send:
             self.may_send = False
+            self.leadership.withdraw()
             _log.warning("outbox not relayed", reason=describe_other_senders(other_senders), todo=TAKE_OVER_ADVICE)
 
     def loops(self) -> list[Coroutine[Any, Any, Never]]:

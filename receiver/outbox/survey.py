@@ -12,7 +12,7 @@ from receiver.core.observe.search_cache import EmptySearchCache
 from receiver.core.observe.survey import QUERY_TIMEOUT_S, Examination
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.restore.lost_tasks import RecentLostTasks, find_recent_lost_tasks
-from receiver.core.setup.senders import describe_other_senders, read_other_senders
+from receiver.core.setup.senders import Senders, describe_other_senders
 from receiver.outbox.problems import lost_tasks_problem, outbox_problems
 
 _LOST_TASKS_CACHE: Final = EmptySearchCache[RecentLostTasks](has_findings=lambda lost: bool(lost.tasks.keys))
@@ -24,15 +24,16 @@ async def examine(survey: Examination) -> None:
     outbox = Outbox(survey.lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
     if (summary := await outbox.summary()) is None:
         return
-    other_senders = await read_other_senders(survey.lanes, settings, QUERY_TIMEOUT_S)
-    survey.problems += outbox_problems(summary, late_s=MAX_UNSENT_S, other_senders=other_senders)
+    senders = Senders(survey.client, survey.lanes, settings, QUERY_TIMEOUT_S)
+    other_senders = await survey.ask("senders", senders.find_others())
+    survey.problems += outbox_problems(summary, late_s=MAX_UNSENT_S, other_senders=other_senders or ())
     survey.fields |= {
         "outbox_waiting": summary.waiting,
         "outbox_refused": summary.refused,
         "outbox_behind_s": round(summary.behind_s, 1),
     }
     survey.add_unless_empty(outbox_changed_keys=summary.changed.keys)
-    if survey.loss_check is None:
+    if survey.loss_check is None or other_senders is None:
         return
     if other_senders:  # Orbit hides their tasks, which would look lost
         survey.fields["outbox_lost_unknown"] = as_typed(describe_other_senders(other_senders))

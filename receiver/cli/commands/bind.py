@@ -12,7 +12,7 @@ from receiver.core.command.run import connect_orbit_and_database, print_stderr, 
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.binding import read_database_identity, rebind
-from receiver.core.setup.senders import read_other_senders
+from receiver.core.setup.senders import TAKE_OVER_ADVICE, Senders, describe_other_senders
 from receiver.core.setup.startup import check_at_start
 from receiver.core.setup.tables import ALL_TABLES, check_tables
 
@@ -22,21 +22,23 @@ if TYPE_CHECKING:
 
 
 @with_settings(load_consume_settings)
-async def bind(settings: ConsumeSettings) -> None:
+async def bind(settings: ConsumeSettings, *, take_outbox: bool) -> None:
     """Bind the subscription, print the new binding, and warn of what the change means for the user's handler."""
     configure_logging("WARNING")
     async with connect_orbit_and_database(settings, "receiver-bind") as (client, lane):
         subscription = await find_subscription(client, settings)
         await check_tables(lane, writes=ALL_TABLES)
         await check_at_start(lane)
-        other_senders = await read_other_senders(lane, settings)
+        other_senders = await Senders(client, lane, settings).find_others()
         database = await read_database_identity(lane, settings)
-        new = await rebind(client, lane, settings)
-    if other_senders:
+        new = await rebind(client, lane, settings, takes_outbox=take_outbox)
+    if other_senders and take_outbox:
         print_stderr(
-            "from its next start, this receiver also submits the outbox's tasks; one that another application's"
-            f" receiver ({', '.join(other_senders)}) sends too can run twice"
+            "from its next start, this receiver submits the outbox's tasks. Those that were waiting are set aside,"
+            " because the other application may have submitted them; to decide about them, run: receiver outbox list"
         )
+    elif other_senders:
+        print_stderr(f"{describe_other_senders(other_senders)}; {TAKE_OVER_ADVICE}")
     old = subscription.binding
     write_lines(_format_binding(new))
     if old is not UNSET and old != new:

@@ -35,7 +35,7 @@ from receiver.core.repair.verify.rules import Fault, Problem, Scope
 from receiver.core.restore.gap import MissedKind, find_missed
 from receiver.core.restore.loss import LossCheck
 from receiver.core.settings import load_dsn, warn_of_weak_tls
-from receiver.core.setup.senders import describe_other_senders, read_other_senders
+from receiver.core.setup.senders import Senders, describe_other_senders
 from receiver.core.setup.tables import check_tables_of
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ async def _find_all_faults(
                         continue  # the inbox has those
                     problem = Problem.NOT_STORED if gap.missed else Problem.NOT_COMPARED
                     yield scope, [Fault(problem, f"{gap.title}; see: receiver status")]
-                if other_senders := await read_other_senders(lane, settings):  # their tasks would look lost
+                if other_senders := await Senders(client, lane, settings).find_others():  # their tasks would look lost
                     clear_progress_bar()
                     print_stderr(f"the outbox was not compared: {describe_other_senders(other_senders)}")
                 else:

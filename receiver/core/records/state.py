@@ -57,6 +57,7 @@ _EMBEDDED_QUEUE: Final = "embedded_queue_id"
 _SELECT: Final = "SELECT value FROM receiver_state WHERE $scope AND name = $name"
 _READ: Final = sql(_SELECT)
 _LOCK: Final = sql(f"{_SELECT} FOR UPDATE")
+_READ_AFTER_WRITER: Final = sql(f"{_SELECT} LOCK IN SHARE MODE")
 _WAIT_FOR_WRITE: Final = sql("SELECT updated_at FROM receiver_state WHERE $scope AND name = $name LOCK IN SHARE MODE")
 _INSERT: Final = (
     "INSERT INTO receiver_state (consumer_name, queue_id, name, value, updated_at)"
@@ -105,6 +106,12 @@ async def read_with_prefix(lane: Lane | LanePool, scope: Mapping[str, str], pref
 async def read(transaction: Transaction, scope: Mapping[str, str], name: str, *, lock: bool = False) -> str | None:
     """`lock` cannot lock a row that does not exist; `setdefault` can."""
     row = await transaction.fetch_one(_LOCK if lock else _READ, {**scope, "name": name})
+    return None if row is None else str(row[0])
+
+
+async def read_after_writer(transaction: Transaction, scope: Mapping[str, str], name: str) -> str | None:
+    """Like `read`, but wait for a transaction that has locked the value. Such readers do not wait for each other."""
+    row = await transaction.fetch_one(_READ_AFTER_WRITER, {**scope, "name": name})
     return None if row is None else str(row[0])
 
 

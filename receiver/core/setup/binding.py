@@ -196,7 +196,7 @@ async def bind(
     await _require_own_name(lane, settings)
     await _require_own_handler(client, lane, settings, subscription)  # now, so that a refused name leaves no trace
     handler, database_id = settings.handler is not None, database.database_id
-    await senders.register(client, lane, settings, partial(_commit_when_unlocked, lane), is_new=database_id is None)
+    await senders.Senders(client, lane, settings).register(partial(_commit_when_unlocked, lane))
     if database_id is None or database.home is None or handler != database.handler:
         # A database without an id that matches a binding is a restored early dump, so it gets its old id back.
         proposed = new_id() if bound is None else bound.database_id
@@ -218,21 +218,20 @@ async def bind(
     return request.binding()
 
 
-async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings) -> Binding:
+async def rebind(client: OrbitClient, lane: Lane, settings: ConsumeSettings, *, takes_outbox: bool) -> Binding:
     """Replace the subscription's binding with these settings, and return the new one."""
     database = await read_database_identity(lane, settings)
     await _require_own_name(lane, settings)
-    register = partial(
-        senders.register, client, lane, settings, partial(_commit_when_unlocked, lane), is_new=not database.database_id
-    )
-    await register()  # without force, because Orbit may still refuse the command
     database_id = await _store_identity(lane, settings, database, new_id(), handler=None)
     request = _bind_request(settings, database_id, database.location)
     after = await client.rebind_subscription(settings.subscription_id, request)
     # Only record whether there is a handler now that Orbit has not refused. Otherwise, a user whose credential may not
     # rebind could still make the database forget its handler.
     await _store_identity(lane, settings, database, database_id, handler=request.handler)
-    await register(force=True)
+    outbox_senders, commit = senders.Senders(client, lane, settings), partial(_commit_when_unlocked, lane)
+    if takes_outbox:
+        await outbox_senders.take_over(commit)
+    await outbox_senders.register(commit)
     await _store_names(lane, settings, after)
     await _note_period(lane, settings)
     return request.binding()

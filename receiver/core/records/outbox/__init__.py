@@ -29,6 +29,7 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | Orbit had its key before it   |
 | waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | its key's task is removed (7) |
 | waiting              | discarded   | MARK_FAILED        | claims.record_outcomes   | the same, after a success     |
+| waiting              | refused     | REFUSE_WAITING     | setup.senders            | `bind --take-outbox`          |
 | waiting              | waiting     | MARK_FAILED        | claims.record_outcomes   | any other failure             |
 | waiting, submitted   | submitted   | POINT_TO_TASK      | flows.commit_hook        | a result is stored (6)        |
 | waiting, submitted   | submitted   | POINT_TO_TASK_TEXT | resubmission             | `quarantine resubmit`         |

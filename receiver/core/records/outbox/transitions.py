@@ -72,6 +72,11 @@ RESUBMIT: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6), state = '{RowState.WAITING}'"
     f" {WHERE_KEYS} AND state = '{RowState.SUBMITTED}'"
 )
+REFUSE_WAITING: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (by_state) SET state = '{RowState.REFUSED}', reason = $reason,"
+    f" due_at = UTC_TIMESTAMP(6) WHERE state = '{RowState.WAITING}' AND queue_id IN ($queue_id, '')"
+    " AND COALESCE(chosen_queue_id, $queue_id) = $queue_id"
+)
 
 # A stored result, a check or a replay continues a workflow: a Celery chain or chord, or tasks with `after`.
 

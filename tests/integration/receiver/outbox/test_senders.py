@@ -6,22 +6,25 @@ import asyncio
 import pytest
 
 from orbit.mysql.lane import Lane
+from orbit.protocol.http.permissions import Permission
 from orbit.sdk import OrbitClient
 from receiver.core.settings import DEFAULT_NAME, load_consume_settings
 from receiver.core.setup.binding import bind
-from receiver.core.setup.senders import read_other_senders
+from receiver.core.setup.senders import Senders
 from receiver.outbox.relay import Relay
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.process import cancelled_task, receiver_variables, subscribe
-from tests.support.receiver.fixtures.relays import gate, leader  # noqa: F401
+from tests.support.receiver.fixtures.relays import gate, leader, locks  # noqa: F401
 
 
 @pytest.fixture
 def new_receiver(tmp_path, node, credentials, platform_dsn, receiver):
     """Return the variables of a further receiver, by default of another application."""
 
-    async def make(permissions=None, **names):
+    async def make(permissions=None, granted=None, **names):
+        """`permissions` are those in its file, and `granted` those in Orbit."""
+        names |= {"permissions": granted} if granted else {}
         same_queue = {name: credentials[name] for name in ("namespace", "environment", "queue")}
         other = await fresh_credentials(platform_dsn, **same_queue, **names)
         other["permissions"] = permissions or other["permissions"]
@@ -40,7 +43,7 @@ async def may_send(variables):
     settings = load_consume_settings(variables)
     async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn) as lane:
         await bind(client, lane, settings, await client.get_subscription(settings.subscription_id))
-        return not await read_other_senders(lane, settings)
+        return not await Senders(client, lane, settings).find_others()
 
 
 async def test_another_application_does_not_repeat_a_task(application, gate, new_receiver, api, receiver, monkeypatch):
@@ -67,17 +70,55 @@ async def test_another_application_does_not_repeat_a_task(application, gate, new
     assert (await application.tasks()).count("order") == 1
 
 
-async def test_status_leads_to_bind_if_the_first_application_is_gone(application, variables, new_receiver, ran):
-    other = await new_receiver()
-    assert [await may_send(start) for start in (variables, other, other)] == [True, False, False]
-    await application.commit("order")
+async def test_a_receiver_with_the_same_name_does_not_repeat_a_task(application, gate, new_receiver, ran):
+    """It has moved to another application, and follows the advice of `status`."""
+    gate.lose_answers, gate.hang = 1, True
+    async with application.receiver(ORBIT_URL=gate.url):
+        await application.commit("sent")
+        await until(lambda: not gate.lose_answers)
+    await application.commit("unsent")
     await application.sql("UPDATE receiver_outbox SET created_at = SUBTIME(created_at, '1:00'), due_at = created_at")
-    (problem,) = (await ran.one("status", "--json", variables=other)).objects[0]["problems"]
-    assert DEFAULT_NAME in problem
-    assert "receiver bind" in problem
-    assert "can run twice" in (await ran.one("bind", variables=other)).said[0]
-    async with application.receiver(**other):
+    moved = await new_receiver() | {"RECEIVER_NAME": DEFAULT_NAME}
+    assert not await may_send(moved)
+    (problem,) = (await ran.one("status", "--json", variables=moved)).objects[0]["problems"]
+    assert "receiver bind --take-outbox" in problem
+
+    assert "receiver outbox list" in " ".join((await ran.one("bind", "--take-outbox", variables=moved)).said)
+    await application.commit("later")
+    assert (await ran.one("bind", "--take-outbox", variables=moved)).code == 0  # a repetition sets nothing aside
+    async with application.receiver(**moved):
+        await application.until(sent="refused", unsent="refused", later="submitted")
+        await ran.one("outbox", "discard", "sent", variables=moved)
+        await ran.one("outbox", "retry", "unsent", variables=moved)
+        await application.until(sent="discarded", unsent="submitted", later="submitted")
+    assert sorted(await application.tasks()) == ["later", "sent", "unsent"]
+
+
+async def test_a_running_receiver_gives_the_outbox_up(application, gate, new_receiver, ran):
+    other = await new_receiver()
+    async with application.receiver(ORBIT_URL=gate.url):
+        await leader(application)
+        await ran.one("bind", "--take-outbox", variables=other)
+        await application.commit("order")
+        await eventually(lambda: locks(application), lambda found: not found)
+        async with application.receiver(**other):
+            await application.all_submitted()
+    assert gate.sent == []
+
+
+async def test_bind_alone_leaves_the_outbox(variables, new_receiver, ran):
+    other = await new_receiver()
+    assert await may_send(variables)
+    assert (await ran.one("bind", variables=other)).code == 0
+    assert [await may_send(start) for start in (other, variables)] == [False, True]
+
+
+async def test_a_credential_without_listed_permissions_keeps_the_outbox(application, new_receiver, variables):
+    """Only Orbit knows that it can submit."""
+    async with application.receiver(**await new_receiver(permissions=["events:read", "events:consume"])):
+        await application.commit("order")
         await application.all_submitted()
+    assert not await may_send(variables)
 
 
 async def test_verify_takes_no_task_of_another_application_for_lost(application, new_receiver, ran):
@@ -94,11 +135,23 @@ async def test_a_new_credential_of_the_same_application_sends(variables, new_rec
     assert await may_send(await new_receiver(application=credentials["application"]))
 
 
-async def test_receivers_from_before_the_record_go_on_sending(variables, new_receiver, receiver):
+async def test_of_two_receivers_from_before_the_record_one_goes_on_sending(variables, new_receiver, receiver):
     both = (variables, await new_receiver())
     assert [await may_send(start) for start in both] == [True, False]
     await receiver.sql("DELETE FROM receiver_state WHERE name = 'outbox_senders'")
-    assert [await may_send(start) for start in both] == [True, True]
+    assert [await may_send(start) for start in both] == [True, False]
+
+
+@pytest.mark.long
+async def test_of_two_recorded_applications_the_first_to_start_goes_on_sending(variables, new_receiver, receiver):
+    """`receiver bind` of 0.13.0 has left both in the record."""
+    other = await new_receiver()
+    assert await may_send(variables)
+    await receiver.sql(
+        "UPDATE receiver_state SET value = JSON_SET(value, '$.search', %s) WHERE name = 'outbox_senders'",
+        other["ORBIT_SUBSCRIPTION_ID"],
+    )
+    assert [await may_send(start) for start in (other, variables)] == [True, False]
 
 
 @pytest.mark.long
@@ -110,6 +163,15 @@ async def test_corrected_credentials_send(variables, new_receiver, credentials):
 @pytest.mark.long
 async def test_a_receiver_that_cannot_submit_holds_nobody_back(variables, new_receiver):
     await may_send(await new_receiver(permissions=["events:read", "events:consume"]))
+    assert await may_send(variables)
+
+
+@pytest.mark.long
+async def test_a_relay_that_cannot_submit_does_not_take_the_outbox(application, variables, new_receiver):
+    other = await new_receiver(granted=[Permission.EVENTS_READ, Permission.EVENTS_CONSUME, Permission.EVENTS_MANAGE])
+    await application.commit("order")
+    async with application.receiver(**other):
+        await eventually(application.rows, lambda rows: "tasks:submit" in (rows["order"]["reason"] or ""))
     assert await may_send(variables)
 
 
