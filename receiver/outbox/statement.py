@@ -184,7 +184,7 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
 @event.listens_for(Engine, "do_execute")
 def _execute_in_right_database(cursor: Any, text: str, values: object, context: Any) -> bool:
-    """Return whether this has executed the statement in SQLAlchemy's place. No later listener is called then."""
+    """Return whether this has executed the statement in SQLAlchemy's place."""
     statement = context.invoked_statement
     if not isinstance(statement, TaskInsert | _CompanionStatement | _ProgressQuery):
         return False
@@ -198,12 +198,20 @@ def _execute_in_right_database(cursor: Any, text: str, values: object, context: 
     if placed == text:
         return False
     try:
-        context.dialect.do_execute(cursor, placed, values, context)
+        _execute_instead(cursor, placed, values, context)
     except context.dialect.loaded_dbapi.Error as error:
         if place.expected and tenants.is_wrong_database_error(error):
             tenants.require_current(cursor, place.expected)
         raise
     return True
+
+
+def _execute_instead(cursor: Any, text: str, values: object, context: Any) -> None:
+    """Go on as SQLAlchemy would with this text, because it skips the listeners after one that has executed."""
+    listeners = list(context.dialect.dispatch.do_execute)
+    later = listeners[listeners.index(_execute_in_right_database) + 1 :]
+    if not any(listener(cursor, text, values, context) for listener in later):
+        context.dialect.do_execute(cursor, text, values, context)
 
 
 def _require_awaited_keys(cursor: Any, insert: TaskInsert, place: placement.Place) -> None:

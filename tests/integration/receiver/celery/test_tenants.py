@@ -5,7 +5,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import event, text
 from sqlalchemy.orm import Session
 
 from orbit.runtime.settings import SettingsError
@@ -121,6 +121,18 @@ async def test_without_the_workers_dsn_the_engine_or_the_statement_names_the_dat
     monkeypatch.delenv("ORBIT_RECEIVER_DSN", raising=False)
     await to_thread(send)
     assert (await counts(configured), await counts(tenant)) == ({"receiver_outbox": 1}, {})
+
+
+async def test_the_applications_listener_sees_the_statement(databases):
+    def send():
+        engine = engine_of(databases[0])
+        event.listen(engine, "do_execute", lambda _, statement, *__: seen.append(statement))
+        with engine.begin() as connection:
+            connection.execute(outbox.task("shop.charge", 1, key="first"))
+
+    seen = []
+    await to_thread(send)
+    assert sum("INSERT INTO receiver_outbox" in statement for statement in seen) == 1
 
 
 async def test_another_value_of_the_setting_is_refused(databases, monkeypatch):
