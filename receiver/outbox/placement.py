@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 VARIABLES_OPTION: Final = "receiver_variables"
 """An execution option with a function that returns the variables, for a sender whose DSN has another source."""
 
-_INSERT_TARGET: Final = re.compile(r"INSERT INTO .*?receiver_outbox(?= \()")
+_MAPPED_DATABASE: Final = re.compile(r"(?<=INSERT INTO )(?:`[^`]+`|[\w$]+)\.")
 
 
 class Place(NamedTuple):
@@ -62,7 +62,7 @@ def qualify(sql: str, place: Place) -> str:
     if place.database is None:
         return sql
     # SQLAlchemy has already applied `schema_translate_map` to a task's INSERT.
-    unqualified = _INSERT_TARGET.sub("INSERT INTO receiver_outbox", sql, count=1)
+    unqualified = _MAPPED_DATABASE.sub("", sql, count=1)
     return tenants.qualify_tables(unqualified, place.database.replace("%", "%%"))
 
 
