@@ -13,7 +13,8 @@ passes their results to functions, and Orbit's schedules.
   once             recognises a task whose whole function is inside `once`
   encrypted        encrypts the payload and the result of a task
   gate             the worker's hooks around each task, which keep a revoked task from running
-  revoked          lets a worker query whether a task is revoked
+  revoked          lets a worker query whether a task is revoked, or has a stored result
+  ended            the outcome of a task that Orbit assigns again after a restore
   start            sets up the subscription and the schedules when `receiver work` starts
   worker           runs the worker in a thread beside the receiver
   commands/        `receiver work`, and the option --app

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol
 from orbit.protocol import marker
 from orbit.sdk.runner.outcome import Withdrew
 from orbit.sdk.runner.service import registry_of
-from receiver.app.revoked import RevocationLookup
+from receiver.app.revoked import NOT_REVOCABLE, RevocationLookup
 from receiver.flows.outcome import has_only_states
 from receiver.outbox.records.revocations import REVOKED, make_target
 
@@ -59,8 +59,15 @@ class AppGate:
         return RevocationLookup(key, (make_target("key", key),), reach_s=0) if key else None
 
     async def check(self, task: AssignedTask) -> HandlerOutcome | None:
-        """Return the outcome "cancelled" for a revoked task, so that it does not run, or else None. Safe to cancel."""
-        return Withdrew(REVOKED, None, asks=True) if await self._revocation_of(task) else None
+        """Return an outcome for a task that has a stored result or is revoked, so that it does not run.
+
+        Safe to cancel.
+        """
+        lookup = self.lookup_for(task.key, task.payload_version, task.payload)
+        if self.revoked is None or not (lookup or self.revoked.names):
+            return None
+        revocation, stored_outcome = await self.revoked.find_obstacles(lookup or NOT_REVOCABLE, task.task_id)
+        return stored_outcome or (Withdrew(REVOKED, None, asks=True) if revocation else None)
 
     async def admit(self, task: AssignedTask) -> HandlerOutcome | None:
         """Let every task start."""

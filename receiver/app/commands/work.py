@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from datetime import timedelta
 
+    from orbit.mysql.pool import LanePool
     from orbit.runtime.monitor import Address
     from orbit.sdk import OrbitClient
     from receiver.celery.worker.lifecycle import Worker
@@ -246,8 +247,7 @@ async def _run_worker_and_receiver(
             yield  # without a worker, so that `consume` only has to stop
             return
         has_started = True
-        gate_of(app).revoked = revoked = RevocationReader(monitor.lanes, settings.credentials.queue_id)
-        await revoked.start()
+        gate_of(app).revoked = revoked = await _open_revocations(monitor.lanes, settings)
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
         relay = monitor.service(RelayService)
         relay.use_worker(worker_of(app))  # so that it can start new tasks as they are submitted
@@ -349,3 +349,11 @@ def _count_encrypted(app: App) -> int:
         by_default = False
     served_options = [option_by_task.get(name) for name in app.served_tasks()]
     return sum(option if isinstance(option, bool) else by_default for option in served_options)
+
+
+async def _open_revocations(lanes: LanePool, settings: ConsumeSettings) -> RevocationReader:
+    revoked = RevocationReader(
+        lanes, settings.credentials.queue_id, () if settings.embedded else [settings.consumer_name]
+    )
+    await revoked.start()
+    return revoked

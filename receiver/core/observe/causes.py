@@ -31,6 +31,7 @@ _MEANINGS: Final = {
     "TASK_NOT_LOADED": "The workers that got it did not have its code.",
     "KEY_MISSING": _NO_KEY,
     "MESSAGE_MISSING": "A restore has lost its arguments.",
+    "ENDED_BEFORE": "It had already ended like this before Orbit was restored, so it has not run again.",
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
     "SIGKILL": "Its process was killed, usually for lack of memory.",
 }

@@ -32,6 +32,13 @@ PAGE: Final = sql(
     " ORDER BY task_id LIMIT $most"
 )
 LAST_EVENTS: Final = sql(f"SELECT v.last_event_id, i.event_sha256 {_FROM_WITH_LAST_EVENT}")
+STORED_END: Final = sql(
+    "SELECT v.state, v.result, i.event FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
+    " LEFT JOIN receiver_inbox AS i FORCE INDEX (PRIMARY)"
+    " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
+    " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = $task_id"
+    " ORDER BY v.task_version DESC LIMIT 1"
+)
 # Events are stored as canonical JSON, which has no spaces, so a search in the text finds the task's id.
 WITH_EVENTS: Final = sql(
     f"""SELECT {_DIGEST_COLUMNS}, INSTR(i.event, CONCAT('"task_id":"', v.task_id, '"')) > 0 {_FROM_WITH_LAST_EVENT}"""

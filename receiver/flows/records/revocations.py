@@ -6,9 +6,9 @@ revocations. It locks them last, after the outbox, and skips those that are lock
 """
 # ruff: noqa: S608 - only constants are formatted
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from orbit.error_numbers import LOCK_WAIT_TIMEOUT
 from orbit.mysql.errors import NotCommitted
@@ -25,7 +25,15 @@ _FIND: Final = (
     " UNION ALL (SELECT NULL, NULL, NULL, NULL FROM receiver_revocations LIMIT 1)"
 )
 FIND: Final = sql(_FIND)
-FIND_WITH_AWAITED: Final = sql(f"{_FIND} UNION ALL (SELECT '{AWAITED}', result_id, NULL, NULL {AWAITED_AMONG})")
+_ENDED: Final = "ended"
+_WITH_AWAITED: Final = f" UNION ALL (SELECT '{AWAITED}', result_id, NULL, NULL {AWAITED_AMONG})"
+_WITH_ENDED: Final = (
+    f" UNION ALL (SELECT '{_ENDED}', task_id, NULL, NULL FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids))"
+)
+FIND_WITH_AWAITED: Final = sql(_FIND + _WITH_AWAITED)
+FIND_WITH_ENDED: Final = sql(_FIND + _WITH_ENDED)
+FIND_WITH_BOTH: Final = sql(_FIND + _WITH_ENDED + _WITH_AWAITED)
 
 _REVOCATIONS: Final = "receiver_revocations FORCE INDEX (PRIMARY)"
 _WHERE_TASK_KEY: Final = "WHERE kind = 'key' AND target = $key"
@@ -68,23 +76,50 @@ async def find_revocations(reader: RowReader, targets: Collection[Target]) -> li
     return _parse_revocations(await reader.fetch(FIND, **_find_parameters(targets)))
 
 
-async def find_revocations_and_awaited(
-    reader: RowReader, targets: Collection[Target], result_ids: list[str]
-) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
-    """Like `find_revocations`, but also return those of `result_ids` for which a caller of `get()` waits.
+class Findings(NamedTuple):
+    """`revocations` is None if their table is empty. `awaited` has ids of results, and `ended` ids of tasks."""
 
-    The two questions share a query only to save a round trip; see `receiver.flows.records.results.awaited`.
+    revocations: list[tuple[Target, Revocation]] | None
+    awaited: list[str]
+    ended: list[str]
+
+
+async def find_before_start(
+    reader: RowReader,
+    targets: Collection[Target],
+    result_ids: Sequence[str],
+    task_ids: Sequence[str],
+    names: Sequence[str],
+) -> Findings:
+    """Return what a worker must know about tasks that are about to start. Safe to cancel.
+
+    - The revocations of `targets`. The query combines every kind with every text, so the caller must ignore targets
+      that it has not asked for.
+    - Those of `result_ids` for which a caller of `get()` waits; see `receiver.flows.records.results.awaited`.
+    - Those of `task_ids` that have a view under one of the receivers' `names`.
+
+    The questions share a query only to save round trips.
     """
-    if targets and result_ids:
+    parameters = _find_parameters(targets)
+    plain, with_awaited = FIND, FIND_WITH_AWAITED
+    if task_ids and names:
+        parameters |= {"task_ids": [*task_ids], "names": [*names]}
+        plain, with_awaited = FIND_WITH_ENDED, FIND_WITH_BOTH
+    if result_ids:
         try:
-            rows = await reader.fetch(FIND_WITH_AWAITED, ids=result_ids, **_find_parameters(targets))
+            return _parse_findings(await reader.fetch(with_awaited, ids=[*result_ids], **parameters))
         except NotCommitted as error:
             if error.errno != LOCK_WAIT_TIMEOUT:  # a lock on the results' table must not hide a revocation
                 raise
-        else:
-            awaited = [result_id for kind, result_id, _, _ in rows if kind == AWAITED]
-            return _parse_revocations([row for row in rows if row[0] != AWAITED]), awaited
-    return await find_revocations(reader, targets), []
+    return _parse_findings(await reader.fetch(plain, **parameters))
+
+
+def _parse_findings(rows: list[tuple[Any, ...]]) -> Findings:
+    return Findings(
+        _parse_revocations([row for row in rows if row[0] not in {AWAITED, _ENDED}]),
+        awaited=[text for kind, text, _, _ in rows if kind == AWAITED],
+        ended=[text for kind, text, _, _ in rows if kind == _ENDED],
+    )
 
 
 def _find_parameters(targets: Collection[Target]) -> dict[str, list[str]]:
