@@ -10,6 +10,7 @@ errors, limits        the error codes and exceptions, and all limits
 result, trace         the canonical text of a result, and the trace context of a task
 backoff, retry        the pause before the next connection, and that before a task's next attempt
 keys                  the operation keys that we make up, and the label that compares two tasks with one key
+receipts              what a success says about the rows that its task has committed
 marker                the beginning of a result that leaves work for the receiver
 version               this release, and whether a node is too old for it
 schemas               the published JSON Schemas

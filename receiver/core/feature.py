@@ -7,14 +7,15 @@ called. Each async hook is safe to cancel.
 from __future__ import annotations
 
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+    from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient
     from receiver.core.command.check import Check
     from receiver.core.consume.deliveries import RetryRules
@@ -28,6 +29,9 @@ if TYPE_CHECKING:
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
     from receiver.core.setup.misspelt import IgnoredSetting
+
+    ReplayCheck: TypeAlias = Callable[[Sequence[Event]], Awaitable[int]]
+    """Returns how many tasks it has held for an operator."""
 
 
 class Project(NamedTuple):
@@ -99,6 +103,9 @@ class Feature:
     ) -> AbstractAsyncContextManager[None]:
         """Return the context in which these events are marked as discarded."""
         return nullcontext()
+
+    async def replay_check(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> ReplayCheck | None:
+        """Return what a replay must call with results that the database may lack, before it stores them."""
 
     async def after_replay(self, client: OrbitClient, lanes: LanePool) -> tuple[int, int]:
         """Settle the tasks that a replay has made. Return how many wait for an operator, and how many differ."""

@@ -62,6 +62,20 @@ def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
             section="ReceiverOutboxRefused",
             urgent=True,
         )
+    if outbox.reruns.keys:
+        count, names = _format_task_count(len(outbox.reruns.keys)).lower(), _format_task_names(outbox.reruns)
+        yield Problem(
+            source="outbox",
+            title=f"A restore has lost rows that once has written in {count}",
+            advice=f"A second run of each waits for you: {names}. It writes the lost steps, and skips the others and"
+            " your result functions. But it repeats what the task does outside of once, such as a request to a bank. If"
+            " that must not happen, put the rows back by hand, and give it up with `receiver outbox discard KEY`."
+            " `receiver outbox list` has the first task of each. Check the status again after they have run. To run"
+            " all, with any other task that is set aside:",
+            command="receiver outbox retry --all",
+            section="ReceiverOutboxRefused",
+            urgent=True,
+        )
     if outbox.held.keys:
         count, names = _format_task_count(len(outbox.held.keys)).lower(), _format_task_names(outbox.held)
         yield Problem(
@@ -95,7 +109,7 @@ def outbox_problems(outbox: OutboxSummary, *, late_s: float, other_senders: Sequ
     """Yield the problems of tasks that were set aside, or are still not submitted after `late_s`."""
     yield from _replay_problems(outbox)
     # `outbox.refused` counts all rows that are set aside. That includes a replay's, which were reported above.
-    if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys):
+    if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys) - len(outbox.reruns.keys):
         yield Problem(
             source="outbox",
             title=f"{_format_task_count(refused)} cannot be submitted",

@@ -35,6 +35,7 @@ lost_value       stands in for a return value that cannot come back
 comparison       no I/O: whether a stored value comes back as it was
 unset            no I/O: which fields of a stored Pydantic model were never set
 eager            warns in an eager Celery task, which has no receipt, about what would go wrong in a worker
+lost_rows        in a replay, holds the tasks whose rows a restore has lost
 message_search   looks up the messages of `first_time`, in all databases of a project
 retention/       deletes old receipts and messages
 commands/        shows and prunes messages, and has the checks of `receiver doctor`

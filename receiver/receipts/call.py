@@ -148,6 +148,7 @@ class OnceCall:
 
     def _finish_committed_call(self) -> Any:
         assert self._last_result is not None
+        self._run.count_receipt(is_new=True)
         if self._last_result.loss is not None:  # the reason why a later attempt could not restore the value
             _warn_of_unstorable_value(name_of(self._function), self._last_result.loss)
         if self._keyless_function is not None:
@@ -223,7 +224,8 @@ class OnceCall:
             if len(failures) == MAX_CALLS:
                 raise failures[-1]
             try:
-                return self._call_and_commit(args, kwargs)
+                with self._run.holding_repeated_tasks():
+                    return self._call_and_commit(args, kwargs)
             except Exception as error:
                 errno = self._transaction.errno_of(error)
                 # The function's own exceptions (no `errno`) and time limits are never retried.
@@ -391,6 +393,7 @@ class OnceCall:
         self._run.check_before_commit()
         if not self._run.receipt_cache.mark_used(self._step):  # this attempt has already skipped a call with this key
             raise self._reused_key_error()
+        self._run.count_receipt(is_new=False)
         if self._keyed_function is not None:
             self._added_keys.accounted_for.add(self._keyed_function)
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"

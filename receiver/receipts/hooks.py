@@ -11,7 +11,10 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.sdk import OrbitClient
     from receiver.core.command.check import Check
+    from receiver.core.feature import ReplayCheck
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
 
@@ -21,6 +24,12 @@ class Hooks(Feature):
         from receiver.receipts.retention.cleaner import ReceiptsCleaner
 
         return ReceiptsCleaner()
+
+    async def replay_check(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> ReplayCheck | None:
+        from receiver.receipts.lost_rows import LostRows
+
+        lost_rows = LostRows(client, lanes, settings)
+        return lost_rows.hold if await lost_rows.is_database_of_tasks() else None
 
     async def diagnose(self, lane: Lane, settings: ConsumeSettings | None, *, subscribed: bool) -> list[Check]:
         from receiver.receipts.commands.routing import check_routing

@@ -20,6 +20,7 @@ from __future__ import annotations
 import hashlib
 import os
 import threading
+from contextlib import contextmanager
 from functools import cached_property
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
@@ -27,18 +28,19 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.dsn import DSN
 from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.json import strict
+from orbit.protocol.receipts import RERUN_LABEL, Receipts
 from orbit.runtime.settings import Environment
 from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveWay, Stopped
 from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
 from orbit.sdk.runner.review import NeedsReview
 from receiver.core.config.names import DSN_VARIABLE
-from receiver.core.handler.origin import ORIGIN
+from receiver.core.handler.origin import ORIGIN, REPLAYED_TASK
 from receiver.django.own_pool import get_pool
 from receiver.receipts.content import Conflict, differs
 from receiver.receipts.receipt_cache import ReceiptCache
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from orbit.sdk.runner.current import RunningAttempt
     from receiver.outbox.connections import OwnConnections
@@ -71,6 +73,8 @@ class Run:
         self.task_key = self.context.key
         self.celery_id: str | None = None
         self.receipt_cache = ReceiptCache()
+        self._counting = threading.Lock()
+        self._committed = self._found = 0
         self.is_wholly_in_once = False
         """Whether `@once` is known to wrap the task's whole function."""
         self.places_without_key: dict[str, object] = {}
@@ -109,7 +113,28 @@ class Run:
     def is_repeated(self) -> bool:
         """Whether this attempt follows another one, an operator's retry or a retry of Celery."""
         context = self.context
-        return context.attempt_number > 1 or context.retry_of is not None or context.key != self.task_key
+        is_retry = context.retry_of is not None or context.key != self.task_key or RERUN_LABEL in context.labels
+        return context.attempt_number > 1 or is_retry
+
+    def count_receipt(self, *, is_new: bool) -> None:
+        """Let the task's success say that it relies on one more receipt, so that a replay notices if that is lost."""
+        assert self.task_key is not None
+        with self._counting:
+            self._committed += is_new
+            self._found += not is_new
+            self.attempt.receipts = Receipts(self._committed, self._found, self.task_key).text
+
+    @contextmanager
+    def holding_repeated_tasks(self) -> Iterator[None]:
+        """In a rerun, hold the tasks that a block sends, as a replay does. Its lost transaction has sent them too."""
+        if RERUN_LABEL not in self.context.labels:
+            yield
+            return
+        token = REPLAYED_TASK.set(self.context.task_id)
+        try:
+            yield
+        finally:
+            REPLAYED_TASK.reset(token)
 
     def stop_for_review(self, place: str) -> BaseException:
         """Record AmbiguousCall on the attempt, and return it. `observe.tasks.causes` parses the `place`."""

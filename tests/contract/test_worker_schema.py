@@ -346,11 +346,13 @@ SEED_CASES: list[tuple[str, str, dict[str, Any], bool]] = [
     ("finishFrame", "success, a code", {"error_code": "X"}, False),
     ("finishFrame", "success, null code", {"error_code": None}, False),
     ("finishFrame", "success, retryable", {"retryable": True}, False),
+    ("finishFrame", "receipts without a key", {"receipts": "1 0"}, False),
+    ("finishFrame", "a failure with receipts", {"outcome": "FAILED", "error_code": "X", "receipts": "1 0 k"}, False),
     ("finishFrame", "null result", {"result": None}, False),
     ("finishFrame", "false is a result", {"result": False}, True),
     ("finishFrame", "unknown outcome", {"outcome": "succeeded"}, False),
     *(
-        ("finishFrame", f"{outcome}, {what}", {"outcome": outcome, **members}, good)
+        ("finishFrame", f"{outcome}, {what}", {"outcome": outcome, "receipts": ..., **members}, good)
         for outcome in ("FAILED", "UNKNOWN", "CANCELLED")
         for what, members, good in (
             ("no code", {"error_code": ..., "retryable": ...}, False),

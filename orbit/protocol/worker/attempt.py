@@ -21,6 +21,7 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.members import optional_time, put_time, read_flag, read_object, read_word
 from orbit.protocol.json.strict import as_int
 from orbit.protocol.json.values import COUNT_MAX, Secret, format_time, parse_counter, parse_id, parse_time
+from orbit.protocol.receipts import Receipts
 from orbit.protocol.result import result_text
 from orbit.protocol.session.frame import parse_code
 
@@ -28,7 +29,9 @@ RETRY_AFTER_MS_MAX: Final = COUNT_MAX
 """Nearly 25 days: the longest `delay_ms` that consumers accept in an event."""
 
 _PROOF: Final = frozenset({"task_id", "attempt_id", "epoch", "lease_secret"})
-_FINISH_EXTRA: Final = frozenset({"result", "error_code", "retryable", "retry_after_ms", "start_next", "may_wait"})
+_FINISH_EXTRA: Final = frozenset(
+    {"result", "error_code", "retryable", "retry_after_ms", "start_next", "may_wait", "receipts"}
+)
 _NAMED: Final = frozenset({"task_id", "attempt_id", "epoch"})
 _RECEIPT: Final = _NAMED | {"operation", "disposition", "task_state", "task_version", "recorded_at"}
 _RECEIPT_EXTRA: Final = frozenset({"lease_until", "decision", "next_available_at"})
@@ -196,7 +199,8 @@ class Finish:
     FAILED, UNKNOWN and CANCELLED need an error code; SUCCEEDED must not have one. Only FAILED can be `retryable`.
     Only a retryable report can have `retry_after_ms`: the next attempt waits at least so long. With `start_next`, the
     answer can have another task that is already started; see `next_task`. With `may_wait`, nobody waits for the
-    report's event, so a node can deliver it with the next group.
+    report's event, so a node can deliver it with the next group. Only SUCCEEDED can have `receipts`, which `once` sets,
+    and the event repeats.
     """
 
     attempt: Attempt
@@ -207,6 +211,7 @@ class Finish:
     retry_after_ms: int | None = None
     start_next: bool = False
     may_wait: bool = False
+    receipts: str | None = None
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
@@ -222,6 +227,7 @@ class Finish:
             retry_after_ms=_retry_after_ms(members, path),
             start_next=read_flag(members.get("start_next", False), f"{path}.start_next"),
             may_wait=read_flag(members.get("may_wait", False), f"{path}.may_wait"),
+            receipts=_receipts(outcome, members, path),
         )
 
     def to_body(self) -> dict[str, Any]:
@@ -239,7 +245,17 @@ class Finish:
             body["start_next"] = True
         if self.may_wait:
             body["may_wait"] = True
+        if self.receipts is not None:
+            body["receipts"] = self.receipts
         return body
+
+
+def _receipts(outcome: Outcome, members: dict[str, Any], path: str) -> str | None:
+    if "receipts" not in members:
+        return None
+    if outcome is not Outcome.SUCCEEDED:
+        raise InvalidValue(f"{path}.receipts", "is only allowed with SUCCEEDED")
+    return Receipts.parse(members["receipts"], f"{path}.receipts").text
 
 
 def _error_code(outcome: Outcome, members: dict[str, Any], path: str) -> str | None:

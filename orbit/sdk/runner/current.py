@@ -66,6 +66,8 @@ class RunningAttempt:
     """Whether the function has failed or was stopped. What its threads record afterwards changes nothing."""
     can_stop_anywhere: bool = False
     """A library sets this if it knows that an interruption leaves nothing half done."""
+    receipts: str | None = None
+    """A library sets this to what a success must say about its rows; see `orbit.protocol.receipts`."""
     interruption: Interruption | None = None
     """The latest one."""
 

@@ -11,6 +11,7 @@ from typing import Any, Final, cast
 
 from orbit.protocol.json.strict import Value
 from orbit.protocol.limits import Limits
+from orbit.protocol.receipts import RERUN_LABEL
 from orbit.protocol.worker.assignment import AssignedTask
 from orbit.runtime import lease_clock
 from orbit.runtime.records import emit
@@ -25,7 +26,17 @@ from orbit.sdk.runner.handlers import (
     WorkerCancelled,
     WorkerFailure,
 )
-from orbit.sdk.runner.outcome import REASONS, Code, Crashed, HandlerOutcome, Uncalled, error_of, raised, returned
+from orbit.sdk.runner.outcome import (
+    REASONS,
+    Code,
+    Crashed,
+    HandlerOutcome,
+    Returned,
+    Uncalled,
+    error_of,
+    raised,
+    returned,
+)
 from orbit.sdk.runner.review import NeedsReview
 from orbit.sdk.usercode.django import OrmThread, fresh_connections
 from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, logs_details, members
@@ -53,7 +64,7 @@ def context_of(task: AssignedTask, attempt_id: str, deadline: float, cancelled: 
         concurrency_key=task.concurrency_key,
         concurrency_token=task.concurrency_token,
         retry_of=task.retry_of,
-        key=task.key,
+        key=task.labels.get(RERUN_LABEL, task.key),
         labels=task.labels,
         cancelled=cancelled,
     )
@@ -158,6 +169,8 @@ class Invocation:
         outcome = returned(value, self._limits)
         if isinstance(outcome, Crashed):
             self._log_refusal(outcome)
+        elif isinstance(outcome, Returned) and self._attempt is not None and self._attempt.receipts is not None:
+            return Returned(outcome.result, self._attempt.receipts)
         return outcome
 
     def raised(self, error: BaseException) -> HandlerOutcome:

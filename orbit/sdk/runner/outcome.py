@@ -99,9 +99,10 @@ TOO_LATE: Final = frozenset({StopReason.DEADLINE, StopReason.LEASE_LOST})
 
 @dataclass(frozen=True, slots=True)
 class Returned:
-    """The handler returned. `result` is canonical JSON text, or None."""
+    """The handler returned. `result` is canonical JSON text, or None. `receipts` is that of `RunningAttempt`."""
 
     result: str | None = field(repr=False)
+    receipts: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +165,7 @@ class Report:
     retryable: bool = False
     result: str | None = field(default=None, repr=False)
     retry_after_ms: int | None = None
+    receipts: str | None = None
 
 
 def error_of(outcome: HandlerOutcome) -> str | None:
@@ -251,8 +253,8 @@ def judge(outcome: HandlerOutcome | None, stop: StopReason | None, *, asked: boo
     if stop in TOO_LATE:
         return _late(outcome, stop)
     match outcome:
-        case Returned(result):
-            report = Report(outcome=Outcome.SUCCEEDED, result=result)
+        case Returned(result, receipts):
+            report = Report(outcome=Outcome.SUCCEEDED, result=result, receipts=receipts)
         case Failed(code, retryable, details, wait_ms):
             report = Report(
                 outcome=Outcome.FAILED, error_code=code, retryable=retryable, result=details, retry_after_ms=wait_ms

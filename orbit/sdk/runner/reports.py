@@ -73,6 +73,7 @@ class Reporter:
             error_code=report.error_code,
             retryable=report.retryable,
             retry_after_ms=report.retry_after_ms,
+            receipts=report.receipts,
             # A handler without an outcome still has its slot.
             start_next=not execution.unheard and self._wants_next(),
             may_wait=self._may_wait(execution, report),

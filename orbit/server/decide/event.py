@@ -69,4 +69,6 @@ def freeze(
         event["next_available_at"] = format_time(change.available_at)
     if change.node is not None:
         event["node"] = change.node
+    if change.receipts is not None:
+        event["receipts"] = change.receipts
     return strict.canonical(event).decode()

@@ -43,6 +43,7 @@ class Change:
     - `claims`: the change uses up one of the task's attempts.
     - `delay_ms`, `available_at`: only when the task goes back to WAITING.
     - `node`: the node that decided this without a report of a worker.
+    - `receipts`: what the worker's success says about its rows; see `orbit.protocol.receipts`.
     """
 
     state: TaskState
@@ -57,6 +58,7 @@ class Change:
     delay_ms: int | None = None
     available_at: datetime | None = None
     node: str | None = None
+    receipts: str | None = None
 
 
 TRANSITIONS: Final[Mapping[tuple[TaskState | None, Action], Change]] = MappingProxyType(

@@ -35,7 +35,9 @@ from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.celery_names import OTHER_QUEUE_HANDLER, TASK_LABEL, name_of
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in, version_with
 from orbit.protocol.limits import Limits
+from orbit.protocol.receipts import RERUN_LABEL
 from orbit.sdk.errors import InvalidRequest
+from orbit.sdk.runner.current import ATTEMPT
 from receiver.app import exactly_once
 from receiver.app.once import is_wholly_once
 from receiver.app.queues import version_for_queue
@@ -181,6 +183,9 @@ def build_submission(celery: Any, message: Message) -> Submission:
             raise
     shared_handler = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
     task = _to_submission(shared_handler, envelope.without_defaults(message), options, key)
+    attempt = ATTEMPT.get() if steps.LINEAGE_FIELD in message else None
+    if attempt and (first_key := attempt.context.labels.get(RERUN_LABEL)):  # the retry of a rerun is a rerun too
+        task.options["labels"] = (task.options["labels"] or {}) | {RERUN_LABEL: first_key}
     if runs_exactly_once:
         # The worker will hand the payload back as the task's result, so it must also fit into a result.
         versions = hand_back_versions(message, commits_outcome=_uses_our_backend(celery))

@@ -34,6 +34,7 @@ from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, StatementFailed
 from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
+from orbit.protocol.receipts import RERUN_LABEL
 from orbit.runtime.exceptions import module_of, notes_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
@@ -239,6 +240,8 @@ class Handler:
 
     def function_for(self, event: Event) -> UserFunction | None:
         """Return the function for an event, or None if it needs none. Raises HandlerFailed for an unknown type."""
+        if RERUN_LABEL in event.labels:  # it only writes lost rows, and the function has had its first task's result
+            return None
         if isinstance(self._target, UserFunction):
             return self._target
         try:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict, deque
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby, zip_longest
@@ -53,7 +53,7 @@ from receiver.core.restore.deliveries import filter_by_state, find_retried
 from receiver.core.restore.exemptions import read_exemptions
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
@@ -84,7 +84,7 @@ class ReplayCounts:
     - `gone` counts those that Orbit deleted or discarded during the replay. Orbit's retention has deleted tasks that
       finished up to `removed_until`.
     - Of the tasks that the handler has submitted again, `held_tasks` wait for an operator, and `changed_tasks` had
-      other arguments than those in Orbit.
+      other arguments than those in Orbit. `held_tasks` also counts the tasks whose own rows are lost.
     """
 
     listed: int = 0
@@ -191,6 +191,8 @@ class Replay:
     ) -> None:
         self._handler = handler
         self._client = client
+        self._settings = settings
+        self._checks: list[Callable[[Sequence[Event]], Awaitable[int]]] = []
         self._subscription_id = settings.subscription_id
         self._queue = queue
         self._side_lanes = side_lanes
@@ -218,6 +220,9 @@ class Replay:
         progress: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
+        held_before = self.counts.held_tasks
+        if not dry_run:
+            await self._prepare_checks(selection)
         prefetched: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
 
         async def fetch() -> None:
@@ -227,7 +232,7 @@ class Replay:
                 missing = await self._find_missing(entries, selection.source, dry_run=dry_run)
                 progress(page.examined if dry_run else max(0, page.examined - len(missing)))
                 while missing and not dry_run:  # an answer of Orbit may only have room for the first few
-                    texts = await self._fetch_texts(missing)
+                    texts = await self._fetch_texts([entry.event_id for entry in missing])
                     await prefetched.put(list(zip(missing, texts, strict=False)))
                     missing = missing[len(texts) :]
                 if is_last or page.next is UNSET:
@@ -252,8 +257,44 @@ class Replay:
             held, changed = await feature.after_replay(self._client, self._side_lanes)
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed
-            if held:
-                _log.error("replayed tasks wait for a person", count=held, command="receiver status")
+        if held := self.counts.held_tasks - held_before:
+            _log.error("replayed tasks wait for a person", count=held, command="receiver status")
+
+    async def _prepare_checks(self, selection: ReplaySelection) -> None:
+        """Get the features' checks, and apply them to the results that Orbit has yet to deliver.
+
+        `--missing` leaves those to the receivers, but a restore can have lost what their tasks have written.
+        """
+        self._checks = [
+            check
+            for feature in features.installed()
+            if (check := await feature.replay_check(self._client, self._side_lanes, self._settings))
+        ]
+        if not self._checks or selection.source is not ReplaySource.ACKNOWLEDGED:
+            return
+        # While the receivers are stopped, a delivery only moves on to a later one of these states.
+        for state in (DeliveryState.LEASED, DeliveryState.PENDING, DeliveryState.EXPIRED):
+            list_page = partial(self._client.list_deliveries, self._subscription_id, state=state)
+            page = await patiently(list_page, RETRY_FOR_S)
+            while True:
+                await self._check_unread([delivery.event_id for delivery in page.deliveries])
+                if page.next is UNSET:
+                    break
+                page = await patiently(partial(list_page, after=page.next), RETRY_FOR_S)
+
+    async def _check_unread(self, event_ids: list[str]) -> None:
+        while event_ids:
+            texts = await self._fetch_texts(event_ids)
+            events = []
+            for text in filter(None, texts):
+                with suppress(InvalidJSON, InvalidValue):  # its receiver refuses it
+                    events.append(Event.parse(text.encode()))
+            await self._check(events)
+            event_ids = event_ids[len(texts) :]
+
+    async def _check(self, events: Sequence[Event]) -> None:
+        for check in self._checks:
+            self.counts.held_tasks += await check(events)
 
     async def _find_missing(
         self, entries: list[ReplayEntry], source: ReplaySource, *, dry_run: bool
@@ -285,12 +326,12 @@ class Replay:
         await self.adoption.acknowledge([entry.event_id for entry in owed if entry.event_id in exemptions.stored])
         return [replace(entry, delivery_id=delivery_ids.get(entry.event_id, entry.delivery_id)) for entry in missing]
 
-    async def _fetch_texts(self, entries: list[ReplayEntry]) -> list[str | None]:
-        """Return the texts of as many of the first entries as fit into one answer.
+    async def _fetch_texts(self, event_ids: list[str]) -> list[str | None]:
+        """Return the texts of as many of the first events as fit into one answer.
 
         An event that Orbit has deleted or discarded meanwhile has None.
         """
-        ids = [entry.event_id for entry in entries[: self._read_size]]
+        ids = event_ids[: self._read_size]
         answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), RETRY_FOR_S)
         # Orbit reads the size of every event that it is asked for, even of those that do not fit into its answer. So
         # the next request asks for about twice as many as have fitted.
@@ -310,6 +351,7 @@ class Replay:
                 events.append(_ListedEvent(entry, Event.parse(text.encode())))
             except (InvalidJSON, InvalidValue) as error:
                 await self._refuse(entry, UnparsedEvent(text), Outcome.INVALID, error)
+        await self._check([listed.event for listed in events])
         if self._handler is None:
             # Unrelated tasks can be stored in parallel, in *waves* that follow each other.
             groups = _group_by_original_task(events)

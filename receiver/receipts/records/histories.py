@@ -35,6 +35,11 @@ COUNT: Final = sql(
     f"SELECT COUNT(*) FROM (SELECT 1 {RECEIPTS_BY_KEY} AND task_key = $task_key AND {IS_RECEIPT} LIMIT $most)"
     " AS counted"
 )
+COUNT_WITH_ATTEMPT: Final = sql(
+    f"SELECT COUNT(*), COUNT(IF(attempt_id = $attempt_id, 1, NULL)) {RECEIPTS_BY_KEY} AND task_key = $task_key"
+    f" AND {IS_RECEIPT}"
+)
+"""The one query that reads a whole history. Only a replay needs it, for a result that the database lacks."""
 SIZES: Final = sql(
     f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {RECEIPTS_BY_TASK}"
     f" AND task_id IN ($task_ids) ORDER BY task_id LIMIT {PAGE_SIZE}"

@@ -69,7 +69,7 @@ def _examined(instance_id: str, message_id: str, report: Finish, limits: Limits)
     if report.retryable:
         # Only include this member if it is true, so that old digests from before this member stay valid.
         said["retryable"] = True
-    # `retry_after_ms`, `start_next` and `may_wait` are no part of the digests: a repeated report may differ in them.
+    # The other members are no part of the digests: a repeated report may differ in them.
     named = _named(Operation.FINISH, report.attempt)
     return Command(instance_id, Operation.FINISH, message_id, report.attempt, _digest(named | said), _digest(said))
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -343,6 +343,8 @@ async def _finish(tx: Transaction, ledger: Ledger, command: Command, row: Row, r
             retry_after_ms=report.retry_after_ms or 0,
         ),
     )
+    if report.receipts is not None:
+        change = replace(change, receipts=report.receipts)
     record = Record(
         outcome=report.outcome.value,
         error_code=report.error_code,

@@ -16,6 +16,16 @@ UNCHECKED: Final = "it is not compared with Orbit yet"
 """The end of the reason until the row is compared. If that does not find the task, one of the next two replaces it."""
 UNKNOWN_TO_ORBIT: Final = "Orbit does not know its key, but the same work may have run under another"
 NO_PERMISSION: Final = "the credential lacks tasks:read, so it is not known whether Orbit has its key"
+_RERUN_PREFIX: Final = "a restore has lost what once has written in task "
+"""Begins the reason of a row that would run such a task again; see `receiver.receipts.lost_rows`."""
+
+
+def rerun_reason(task_id: str) -> str:
+    return f"{_RERUN_PREFIX}{task_id}"
+
+
+def is_rerun(reason: str | None) -> bool:
+    return reason is not None and reason.startswith(_RERUN_PREFIX)
 
 
 def unchecked_reason(task_id: str) -> str:

@@ -15,7 +15,7 @@ from receiver.core.records.access import RowReader, sql
 from receiver.core.records.event_sql import SELECT_SCOPES
 from receiver.core.records.outbox import changed_payloads
 from receiver.core.records.outbox.order import lateness
-from receiver.core.records.outbox.replayed import is_held, is_unchecked
+from receiver.core.records.outbox.replayed import is_held, is_rerun, is_unchecked
 from receiver.core.records.outbox.states import LEASE_S, NO_QUEUE, RowState, valid_time
 from receiver.core.records.outbox.transitions import DISCARD, RESUBMIT, RETRY
 from receiver.core.records.state import QUEUE_OF_EACH_RECEIVER, RECEIVED_QUEUES
@@ -138,6 +138,7 @@ class OutboxSummary(NamedTuple):
     - `reason` says why one of the waiting rows was not submitted.
     - `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
     - `changed` are this queue's tasks that had other arguments in a replay.
+    - `reruns` would write again what a restore has lost of `once`.
     """
 
     waiting: int = 0
@@ -148,6 +149,7 @@ class OutboxSummary(NamedTuple):
     held: TaskList = TaskList()
     unchecked: int = 0
     changed: TaskList = TaskList()
+    reruns: TaskList = TaskList()
 
 
 class Outbox:
@@ -198,6 +200,7 @@ class Outbox:
         return summary._replace(
             refused=len(refused),
             held=await self.describe_tasks([entry.key for entry in refused if is_held(entry.reason)]),
+            reruns=await self.describe_tasks([entry.key for entry in refused if is_rerun(entry.reason)]),
             unchecked=sum(is_unchecked(entry.reason) for entry in refused),
             changed=await self.describe_tasks(changed_keys),
         )

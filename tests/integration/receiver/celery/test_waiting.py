@@ -30,7 +30,9 @@ async def gate(site, receiver, monkeypatch):
 
 def task_with(celery_id):
     payload = {"headers": {"id": celery_id}}
-    return SimpleNamespace(key=celery_id, handler="work", payload_version=PAYLOAD_VERSION, payload=payload)
+    return SimpleNamespace(
+        task_id="0" * 32, key=celery_id, handler="work", payload_version=PAYLOAD_VERSION, payload=payload
+    )
 
 
 async def is_urgent(gate, celery_id):

@@ -1,0 +1,145 @@
+"""In a replay, find the tasks whose rows a restore has lost, and hold a *rerun* of each for an operator.
+
+A success says which receipts its task relies on (`orbit.protocol.receipts`). They commit with the task's rows, so a
+receipt is missing exactly if those are. Retention only deletes it after the result is stored. So the receipts count as
+lost unless this database has stored or pruned that result, under any receiver's name.
+
+Orbit runs no task again that has succeeded. So a rerun is a new task, whose handler sees the first one's key, and skips
+the steps that still have receipts. It also repeats what the task does outside of `once`, so its row in the outbox is
+written as refused. That commits before the replay stores the result, which would hide the loss from the next replay.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from msgspec import UNSET
+
+from orbit.protocol.errors import ErrorCode, InvalidValue
+from orbit.protocol.http.tasks import LABELS_MAX
+from orbit.protocol.receipts import RERUN_LABEL, Receipts
+from orbit.sdk import HTTPError, InvalidRequest, RecoverySafety
+from orbit.sdk.http.waiting import patiently
+from receiver import features
+from receiver.core.records import view_sql
+from receiver.core.records.access import RowReader
+from receiver.core.records.holds import ANY_RECEIPT
+from receiver.core.records.outbox.replayed import rerun_reason
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.records.outbox.states import RowState
+from receiver.core.records.outbox.transitions import WRITE_STEPS
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.restore.adoption import RETRY_FOR_S
+from receiver.core.restore.exemptions import read_exemptions
+from receiver.outbox.keys import derive_key
+from receiver.outbox.request import build_row
+from receiver.receipts.records import histories
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.mysql.pool import LanePool
+    from orbit.protocol.events.event import Event
+    from orbit.sdk import OrbitClient, Task
+    from receiver.core.settings import ConsumeSettings
+
+_NO_RERUN: Final = "; it cannot run again, because {}, so put its rows back by hand, and discard this"
+
+
+class _Claim(msgspec.Struct):
+    receipts: Any = None
+
+
+class LostRows:
+    """The methods raise OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat."""
+
+    def __init__(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> None:
+        self._client, self._lanes, self._settings = client, lanes, settings
+        self._queue_id = settings.credentials.queue_id
+        self._rows = RowReader(lanes, {"queue_id": self._queue_id}, CALL_TIMEOUT_S)
+
+    async def is_database_of_tasks(self) -> bool:
+        """Another subscriber of the queue, with a database of its own, has never had the receipts."""
+        has_app = features.app_for(self._settings.handler) is not None
+        return has_app or bool(await self._rows.fetch(ANY_RECEIPT))
+
+    async def hold(self, events: Sequence[Event]) -> int:
+        """Hold a rerun for each of these results whose rows are lost, and return their number."""
+        lacking = [event for event in events if await self._lacks_receipts(event)]
+        lost = await self._never_stored(lacking) if lacking else []
+        for event in lost:
+            await self._write(await self._rerun_of(event))
+        return len(lost)
+
+    async def _lacks_receipts(self, event: Event) -> bool:
+        try:
+            claimed = Receipts.parse(msgspec.json.decode(event.text, type=_Claim).receipts, "receipts")
+        except InvalidValue:
+            return False
+        ((total, of_attempt),) = await self._rows.fetch(
+            histories.COUNT_WITH_ATTEMPT, task_key=claimed.task_key, attempt_id=event.attempt_id or ""
+        )
+        return bool(of_attempt < claimed.committed or total < claimed.committed + claimed.found)
+
+    async def _never_stored(self, events: Sequence[Event]) -> list[Event]:
+        """Call it after the receipts were read, or one that retention deletes in between would look lost."""
+        names = sorted({self._settings.consumer_name, *await Outbox(self._lanes, self._queue_id).receiver_names()})
+        views = await self._rows.fetch(view_sql.OUTCOMES, names=names, task_ids=[event.task_id for event in events])
+        succeeded = {task_id for task_id, state, *_ in views if state == "SUCCEEDED"}
+        exempt = await read_exemptions(self._lanes, self._settings.scope, names, [event.event_id for event in events])
+        return [
+            event
+            for event in events
+            if event.task_id not in succeeded
+            and exempt.reason_for(event.event_id, event.occurred_at) not in {"duplicate", "pruned"}
+        ]
+
+    async def _rerun_of(self, event: Event) -> dict[str, Any]:
+        """Return the row of a rerun. If there can be none, the row has no request, and only reports the loss."""
+        key, reason = derive_key(f"rerun of {event.task_id}"), rerun_reason(event.task_id)
+        row = {"key": str(key), "handler": event.handler, "request": "", "sha256": "", "head_start_s": 1, "trace": None}
+        try:
+            task = await patiently(partial(self._client.get_task, event.task_id), RETRY_FOR_S)
+        except HTTPError as error:
+            if error.code != ErrorCode.NOT_FOUND:
+                raise
+            return row | {"reason": reason + _NO_RERUN.format("Orbit does not show it to this application")}
+        try:
+            built = _build_rerun(task, key)
+        except InvalidRequest:
+            return row | {"reason": reason + _NO_RERUN.format(f"it has {LABELS_MAX} labels, or exceeds another limit")}
+        request = bytes.fromhex(built["request_hex"]).decode()
+        columns = {"request": request, "sha256": built["request_sha256"], "head_start_s": built["head_start_s"]}
+        return row | columns | {"reason": reason}
+
+    async def _write(self, row: dict[str, Any]) -> None:
+        size = len(row["request"].encode())
+        insert = WRITE_STEPS.of(
+            [row | {"queue_id": self._queue_id, "bytes": size, "state": RowState.REFUSED.value, "at": None}]
+        )
+        await self._lanes.run_again(lambda tx: tx.execute(insert), budget_s=CALL_TIMEOUT_S)
+
+
+def _build_rerun(task: Task, key: str) -> dict[str, Any]:
+    """Raises InvalidRequest."""
+    return build_row(
+        task.handler,
+        task.payload,
+        key,
+        {
+            "queue_id": task.queue_id,
+            "version": task.handler_version,
+            "payload_version": task.payload_version,
+            "labels": {RERUN_LABEL: task.key or ""} | task.labels,
+            "idempotent": task.recovery_safety is RecoverySafety.IDEMPOTENT,
+            "priority": task.priority,
+            "concurrency_key": None if task.concurrency_key is UNSET else task.concurrency_key,
+            "max_attempts": task.retry.max_attempts,
+            "timeout_s": task.task_timeout_ms / 1000,
+            "attempt_timeout_s": task.retry.attempt_timeout_ms / 1000,
+            "retry_delay_s": task.retry.initial_delay_ms / 1000,
+            "retry_max_delay_s": task.retry.max_delay_ms / 1000,
+        },
+    )
