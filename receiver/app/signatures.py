@@ -1,7 +1,8 @@
-"""Use a task's type annotations to decode its payload and its result, and to warn of values that JSON would change.
+"""Use a task's type annotations to decode its payload and its result, and to notice values that JSON would change.
 
 Payloads and results travel as JSON, and are decoded into the annotated types. So a value can *arrive changed*, for
-example if its type has no annotation.
+example if its type has no annotation. That causes a warning. But a value that would be falsified is refused; see
+`orbit.sdk.usercode.changes`.
 
 A *reader* is a decoder for one of the types that a result is read as.
 """
@@ -10,6 +11,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+import logging
 import re
 import typing
 import warnings
@@ -27,7 +29,7 @@ from orbit.protocol.result import RESULT_BYTES_MAX
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import EXPLICIT_NONE, register
 from orbit.sdk.submission import check_size
-from orbit.sdk.usercode.changes import first_change
+from orbit.sdk.usercode.changes import Change, first_change
 from orbit.sdk.usercode.definitions import awaited, hint_of, unwritable, warn
 from orbit.sdk.usercode.exceptions import logs_details
 from orbit.sdk.usercode.functions import called, is_awaitable, was_awaited
@@ -42,6 +44,13 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 _LOOKS_LIKE_CONTEXT: Final = re.compile(r"^_|^c$|context|ctx", re.IGNORECASE)
+
+# The logger of all other failures of tasks, so that the same filters and alerts apply.
+_standard_log: Final = logging.getLogger("orbit.sdk.runner.call")
+
+
+class FalseResult:
+    """Replaces a result that would be falsified. It has no JSON, so the worker reports INVALID_RESULT."""
 
 
 def make_handler(function: Callable[..., Any], name: str, version: str, payload_version: str) -> RegisteredHandler:
@@ -73,7 +82,10 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
 
 
 def label_explicit_none(handler: RegisteredHandler, options: Options) -> Options:
-    """Label a submission whose payload is an explicit None, so that the function gets None and not its default."""
+    """Label a submission whose payload is an explicit None, so that the function gets None and not its default.
+
+    Raises InvalidRequest if there is no room for the label.
+    """
     if handler.default is None or handler.default is inspect.Parameter.empty:
         return options
     try:
@@ -82,16 +94,15 @@ def label_explicit_none(handler: RegisteredHandler, options: Options) -> Options
         return options  # the type has no None, so only the default can be meant
     labels = {**(options.get("labels") or {}), EXPLICIT_NONE: "true"}
     if len(labels) > LABELS_MAX:
-        warn(
-            f"payload of {handler.capability.handler} would arrive changed: None arrives as the parameter's default,"
-            f" because it needs a label, and the task has {LABELS_MAX} already"
+        raise InvalidRequest(
+            f"payload of {handler.capability.handler}: None would arrive as the parameter's default, because it needs a"
+            f" label, and the task has {LABELS_MAX} already; remove one"
         )
-        return options
     return options | {"labels": labels}
 
 
 def check_payload(name: str, handler: RegisteredHandler, payload: object) -> None:
-    """Raise InvalidRequest if the worker would refuse the payload, and warn if its function would get another one."""
+    """Raise InvalidRequest if the worker would refuse the payload or get a false one, and warn of another change."""
     check_size(payload)
     try:
         arrived = handler.read(payload_of(payload))  # encode it as JSON, and decode it as the worker would
@@ -102,13 +113,15 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
     if payload is None:
         return
     if handler.ignores_payload:
-        change = "the function has no parameter for it" if arrived else None
-    else:
-        # A warning goes to the log, and a dict's keys can be user data. So it only names them if the operator has
-        # allowed details in the log.
-        change = first_change(payload, arrived, handler.payload.kind, name_keys=logs_details())
-    if change:
-        warn(f"payload of {name} would arrive changed: {change}")
+        if arrived:
+            raise InvalidRequest(f"payload of {name}: the function has no parameter for it; add one, or give none")
+        return
+    # A warning goes to the log, and a dict's keys can be user data. So it only names them if the operator has allowed
+    # details in the log.
+    if change := first_change(payload, arrived, handler.payload.kind, name_keys=logs_details()):
+        if change.remedy:
+            raise InvalidRequest(f"payload of {name} would arrive changed: {change.text}; {change.remedy}")
+        warn(f"payload of {name} would arrive changed: {change.text}")
 
 
 def with_decoded_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
@@ -177,8 +190,8 @@ def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable
         # A decorator can hide that a function is async, so look at what it has returned, as Orbit's worker does. A
         # coroutine that has already been started (`was_awaited`) cannot be awaited here, and is passed on unchecked.
         if not is_awaitable(value):
-            check_result(handler.capability.handler, value, readers)
-        elif not was_awaited(value):
+            return check_result(handler.capability.handler, value, readers)
+        if not was_awaited(value):
             return finish(value)
         return value
 
@@ -188,26 +201,34 @@ def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable
     return dataclasses.replace(handler, function=lambda *arguments: checked(handler.function(*arguments)))
 
 
-def check_result(name: str, value: object, readers: Callable[[], Iterable[Decoder]]) -> None:
-    """Warn if one of the readers would get another value. The task's work is done, so this raises no Exception."""
+def check_result(name: str, value: object, readers: Callable[[], Iterable[Decoder]]) -> object:
+    """Return the value, or a `FalseResult` if a reader would get a false one. Warn of any other change.
+
+    The task's work is done, so this raises no Exception, which `retry_on` could take for a certain failure.
+    """
+    changes = _find_result_changes(value, readers)
+    if falsifying := next((change for change in changes if change.remedy), None):
+        _standard_log.error("result of %s would arrive changed: %s; %s", name, falsifying.text, falsifying.remedy)
+        return FalseResult()
     try:
-        if change := _find_result_change(value, readers):
-            warn(f"result of {name} would arrive changed: {change}")
+        if changes:
+            warn(f"result of {name} would arrive changed: {changes[0].text}")
     except RuntimeWarning as warning:  # the application's warning filter has turned the warning into an error
         warnings.showwarning(warning, RuntimeWarning, __file__, 0)
+    return value
 
 
-def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]]) -> str | None:
+def _find_result_changes(value: object, readers: Callable[[], Iterable[Decoder]]) -> list[Change]:
     # Errors are not reported here. Orbit's runner reports a value that is too large or has no JSON, and a value that
     # does not fit its type fails when the result is read.
-    if value is None or size_of(value) > RESULT_BYTES_MAX:
-        return None
-    with suppress(Exception):
-        text = payload_of(value)
-        for reader in readers():
-            if change := first_change(value, reader.decode(text), reader.kind, name_keys=logs_details()):
-                return change
-    return None
+    changes: list[Change | None] = []
+    if value is not None and size_of(value) <= RESULT_BYTES_MAX:
+        with suppress(Exception):
+            text = payload_of(value)
+            for reader in readers():
+                arrived = reader.decode(text)
+                changes.append(first_change(value, arrived, reader.kind, name_keys=logs_details()))
+    return [change for change in changes if change]
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:

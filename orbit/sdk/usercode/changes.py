@@ -6,6 +6,9 @@ But bytes travel as base64, which no type asks for, so a text for bytes and byte
 
 Two changes leave the values equal, so they need a second look: a model forgets which fields were unset, and a union
 such as `float | Decimal` chooses its other class.
+
+Most changes leave a value that correct code can use, such as the text of a time. A few *falsify* it: the function gets
+a value of the type that it expects, but with another meaning, and cannot tell.
 """
 
 from __future__ import annotations
@@ -28,6 +31,13 @@ from orbit.sdk.usercode.standins import plain
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 _SCALARS: Final = (str, int, float, Decimal, type(None))
+
+
+class Change(NamedTuple):
+    """`text` is a part of a sentence. If the change falsifies the value, `remedy` says how to avoid that."""
+
+    text: str
+    remedy: str | None = None
 
 
 class Place(NamedTuple):
@@ -65,10 +75,14 @@ class Place(NamedTuple):
         return not self.hints or any(hint in (Any, object) or isinstance(hint, typing.TypeVar) for hint in self.hints)
 
 
-def first_change(given: object, arrived: object, hint: object, *, name_keys: bool) -> str | None:
-    """Return a part of a sentence about the first change, or None. It has no values, and keys only if `name_keys`."""
+def first_change(given: object, arrived: object, hint: object, *, name_keys: bool) -> Change | None:
+    """Return the first change that falsifies, or else the first one. It has no values, and keys only if `name_keys`."""
     place = Place("$", alternatives(hint), False, name_keys)
-    change = None if _is_kept_whole(given, arrived) else next(_changes(given, arrived, place), None)
+    change = None
+    for found in () if _is_kept_whole(given, arrived) else _changes(given, arrived, place):
+        if found.remedy:
+            return found
+        change = change or found
     if change is None and _can_hide_changes(hint):
         return next(_hidden_changes(given, arrived, place), None)
     return change
@@ -92,12 +106,14 @@ def _equal(given: object, arrived: object) -> bool:
         return True
 
 
-def _changes(given: Any, arrived: Any, place: Place) -> Iterator[str]:
+def _changes(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
     if _equal(given, arrived) or isinstance(given, msgspec.Raw) or isinstance(arrived, msgspec.Raw):
         return
     if type(given) is not type(arrived) and fields_of(type(given)) and fields_of(type(arrived)):
         yield from _of_members(given, arrived, place)
-        if isinstance(given, type(arrived)) or place.declares(given):
+        if place.declares(given):
+            yield _as_other_class(given, arrived, place)._replace(remedy="give each class of the union a tag field")
+        elif isinstance(given, type(arrived)):
             yield _as_other_class(given, arrived, place)
     elif _is_root(given) or _is_root(arrived):
         inner = place.below("", "root") if _is_root(arrived) else place
@@ -116,15 +132,19 @@ def _changes(given: Any, arrived: Any, place: Place) -> Iterator[str]:
         yield from _of_leaf(given, arrived, place)
 
 
-def _of_leaf(given: Any, arrived: Any, place: Place) -> Iterator[str]:
+def _of_leaf(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
     if isinstance(given, _BINARY) and arrived in ((text := b64encode(given)), text.decode()):
-        yield f"the {class_name(given)} at {place.path} arrives in base64"
+        remedy = None if place.is_open() else "decode it, or declare bytes there"
+        yield Change(f"the {class_name(given)} at {place.path} arrives in base64", remedy)
     elif place.converted and not _is_json_of(given, arrived):
         return  # the type's own code has made this value
     elif isinstance(given, str) and isinstance(arrived, _BINARY):
-        yield f"the text at {place.path} is read as base64"
+        yield Change(f"the text at {place.path} is read as base64", "give bytes, or declare str there")
+    elif _is_masked(given, arrived):
+        remedy = "declare str there, or give the field a serializer that calls get_secret_value()"
+        yield Change(f"the {class_name(given)} at {place.path} arrives as its mask", remedy)
     elif type(given) is type(arrived) or (_is_number(given) and _is_number(arrived)):
-        yield f"{place.path} arrives with another value"
+        yield Change(f"{place.path} arrives with another value")
     elif (
         place.is_open()
         or (place.declares(given) and not isinstance(given, list | tuple | dict))
@@ -133,14 +153,22 @@ def _of_leaf(given: Any, arrived: Any, place: Place) -> Iterator[str]:
         yield _as_other_class(given, arrived, place)
 
 
+def _is_masked(given: object, arrived: object) -> bool:
+    """Whether a secret of Pydantic has arrived as the asterisks that hide it."""
+    if not hasattr(type(given), "get_secret_value"):
+        return False
+    value = reveal() if (reveal := getattr(arrived, "get_secret_value", None)) else arrived
+    return _equal(value, str(given).encode() if isinstance(value, bytes) else str(given))
+
+
 def _is_json_of(given: object, arrived: object) -> bool:
     with suppress(Unfit):  # a model may write a part that has no JSON of its own
         return _equal(msgspec.json.decode(payload_of(given)), arrived)
     return False
 
 
-def _as_other_class(given: object, arrived: object, place: Place) -> str:
-    return f"the {class_name(given)} at {place.path} arrives as {class_name(arrived)}"
+def _as_other_class(given: object, arrived: object, place: Place) -> Change:
+    return Change(f"the {class_name(given)} at {place.path} arrives as {class_name(arrived)}")
 
 
 def _is_root(value: object) -> bool:
@@ -166,14 +194,14 @@ def _is_same(given: Any, arrived: Any) -> bool:
     return _equal(given, arrived)
 
 
-def _of_set(given: Any, arrived: Any, place: Place) -> Iterator[str]:
+def _of_set(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
     """Pair the items by their JSON."""
     by_text = {payload_of(element): element for element in arrived}
     for element in given - arrived:
         if (text := payload_of(element)) in by_text:
             yield from _changes(element, by_text[text], place.below("[...]"))
         elif not place.converted and (place.below("").declares(element) or _is_number(element)):
-            yield f"{place.path} arrives with other items"
+            yield Change(f"{place.path} arrives with other items")
 
 
 def _members(value: Any, *, by_name: bool) -> Mapping[Any, Any]:
@@ -188,7 +216,7 @@ def _members(value: Any, *, by_name: bool) -> Mapping[Any, Any]:
     return members | ((value.model_extra or {}) if is_model(kind) else {})
 
 
-def _of_members(given: Any, arrived: Any, place: Place) -> Iterator[str]:
+def _of_members(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
     kind = type(arrived)
     if isinstance(arrived, dict):
         yield from _of_dict(_members(given, by_name=False), arrived, place)
@@ -206,7 +234,9 @@ def _of_members(given: Any, arrived: Any, place: Place) -> Iterator[str]:
         name = names.get(key, None if key in fields else key)
         if name not in members:
             if own or not _takes_unknown(kind, key):
-                yield f"{place.path}{step_to(number, key if place.name_keys else None)} is dropped, {_why(kind)}"
+                yield Change(
+                    f"{place.path}{step_to(number, key if place.name_keys else None)} is dropped, {_why(kind)}"
+                )
         elif not _equal(part, members[name]):
             yield from _changes(part, members[name], place.below(f".{name}" if name in fields else "[...]", name))
 
@@ -234,11 +264,10 @@ def _takes_unknown(kind: Any, key: object) -> bool:
     )
 
 
-def _of_dict(given: Mapping[Any, Any], arrived: dict[Any, Any], place: Place) -> Iterator[str]:
+def _of_dict(given: Mapping[Any, Any], arrived: dict[Any, Any], place: Place) -> Iterator[Change]:
     if len(given) == len(arrived) and given.keys() != arrived.keys():  # the keys were converted, and kept their order
         for key, other in zip(given, arrived, strict=True):
-            for change in _changes(key, other, place.of_keys()):
-                yield f"as a key, {change}"
+            yield from map(_as_key, _changes(key, other, place.of_keys()))
         arrived = dict(zip(given, arrived.values(), strict=True))
     for number, (key, part) in enumerate(given.items(), 1):
         step = step_to(number, key if place.name_keys else None)
@@ -246,7 +275,11 @@ def _of_dict(given: Mapping[Any, Any], arrived: dict[Any, Any], place: Place) ->
             if not _equal(part, arrived[key]):
                 yield from _changes(part, arrived[key], place.below(step, key if isinstance(key, str) else None))
         elif not place.converted:
-            yield f"{place.path}{step} is dropped, because the type does not have it"
+            yield Change(f"{place.path}{step} is dropped, because the type does not have it")
+
+
+def _as_key(change: Change) -> Change:
+    return change._replace(text=f"as a key, {change.text}")
 
 
 def _can_hide_changes(hint: Any) -> bool:
@@ -261,7 +294,7 @@ def _has_model_or_decimal(hint: Any) -> bool:
     return any(kind is Decimal or is_model(kind) for kind in classes_in(hint))
 
 
-def _hidden_changes(given: Any, arrived: Any, place: Place) -> Iterator[str]:
+def _hidden_changes(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
     """Find what `==` does not notice, in values that have no other change."""
     if isinstance(given, _SCALARS):
         if type(given) is not type(arrived) and type(given) in place.hints and type(arrived) in place.hints:
@@ -275,18 +308,18 @@ def _hidden_changes(given: Any, arrived: Any, place: Place) -> Iterator[str]:
         of_keys = place.of_keys()
         for key, other in zip(given, arrived, strict=False):
             if _is_same(key, other):  # a TypedDict can arrive in another order
-                yield from (f"as a key, {change}" for change in _hidden_changes(key, other, of_keys))
+                yield from map(_as_key, _hidden_changes(key, other, of_keys))
     for step, field, part, other in _pairs(given, arrived, name_keys=place.name_keys):
         if not (type(part) is type(other) and isinstance(part, _SCALARS)):  # finding a place is slow
             yield from _hidden_changes(part, other, place.below(step, field))
 
 
-def _of_unset_fields(given: Any, arrived: Any, place: Place) -> Iterator[str]:
+def _of_unset_fields(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
     for name, field in type(given).model_fields.items():
         # A tag such as `kind: Literal["cat"] = "cat"` can have no other value, so being set says nothing.
         is_tag = typing.get_origin(field.annotation) is typing.Literal and len(typing.get_args(field.annotation)) == 1
         if name in arrived.model_fields_set and name not in given.model_fields_set and not is_tag:
-            yield (
+            yield Change(
                 f"the unset field {place.path}.{name} arrives as set, so exclude_unset does not leave it out; set it,"
                 ' or pass model_dump(mode="json", by_alias=True, exclude_unset=True) instead of the model'
             )

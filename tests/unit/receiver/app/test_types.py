@@ -235,18 +235,11 @@ changes = pytest.mark.parametrize(
         (Any, {"price": Decimal("2.5")}, "Decimal at $.price"),
         (dict, {"at": NOON}, "datetime at $.at"),
         (Any, {1: "a"}, "key"),
+        (Any, [b"private"], "$[0] arrives in base64"),
         (Any, [{1, 2}], "set at $[0]"),
         (Any, Charge(Colour.RED), "Colour at $.cents"),
         (list[float], [2**60 + 1], "$[0]"),
         (Doubling, Doubling(1), "$.n"),
-        (Login, Login(password="private"), "$.password"),
-        (Paid | Declined, Declined(id="private"), "Declined at $ arrives as Paid"),
-        (list[Paid | Declined], [Paid(id="a"), Declined(id="b")], "Declined at $[1]"),
-        (str, b"private", "$ arrives in base64"),
-        (Charge, Charge(1, bytearray(b"EUR")), "$.currency arrives in base64"),
-        (File, {"name": b"private"}, "$.name arrives in base64"),
-        (File, {"content": b"private"}, "$.content arrives in base64"),
-        (list[bytes], ["text"], "$[0] is read as base64"),
         (Open, {"data": Decimal("2.5")}, "Decimal at $.data"),
         (Light, Colour.RED, "Colour at $ arrives as Light"),
         (Patch, Patch(name="private"), "unset field $.email"),
@@ -255,6 +248,39 @@ changes = pytest.mark.parametrize(
         (dict[float | Decimal, int], {Decimal("2.5"): 1}, "as a key, the Decimal at $ arrives as float"),
     ],
 )
+
+
+falsified = pytest.mark.parametrize(
+    ("kind", "payload", "part"),
+    [
+        (Login, Login(password="private"), "$.password"),
+        (Paid | Declined, Declined(id="private"), "Declined at $ arrives as Paid"),
+        (list[Paid | Declined], [Paid(id="a"), Declined(id="b")], "Declined at $[1]"),
+        (str, b"private", "$ arrives in base64"),
+        (Charge, Charge(1, bytearray(b"EUR")), "$.currency arrives in base64"),
+        (File, {"name": b"private"}, "$.name arrives in base64"),
+        (File, {"content": b"private"}, "$.content arrives in base64"),
+        (list[bytes], ["text"], "$[0] is read as base64"),
+        (tuple[Any, Paid | Declined], (NOON, Declined(id="a")), "Declined at $[1]"),
+    ],
+)
+
+
+@falsified
+def test_a_payload_that_would_be_falsified_is_refused(kind, payload, part):
+    with pytest.raises(InvalidRequest) as refusal:
+        request(echo(kind), payload)
+    assert (part in str(refusal.value), "private" in str(refusal.value)) == (True, False)
+
+
+def is_invalid_result(value):
+    return getattr(returned(value, Limits()), "code", None) == "INVALID_RESULT"
+
+
+@falsified
+def test_a_result_that_would_be_falsified_is_not_stored(kind, payload, part, caplog):
+    assert is_invalid_result(returning(payload, kind))
+    assert (part in caplog.text, "private" in caplog.text) == (True, False)
 
 
 @changes
@@ -325,24 +351,22 @@ def test_a_result_is_compared_with_what_on_success_gets_also_for_another_version
 
     assert run(times) == NOON  # as plain JSON, it would be a text
     for one in (task, newer):
-        with pytest.warns(RuntimeWarning, match="Declined.*Paid"):
-            run(one, "a")
+        assert is_invalid_result(run(one, "a"))
 
 
-@pytest.mark.parametrize("options", [{}, {"retry_on": OSError}])
+@pytest.mark.parametrize("options", [{}, {"retry_on": Exception}])
 async def test_an_async_result_is_compared_too(options):
     @App().task("pay", **options)
     async def pay() -> Paid | Declined:
         await asyncio.sleep(0)
         return Declined(id="a")
 
-    with pytest.warns(RuntimeWarning, match="Declined.*Paid"):
-        assert await pay.handler.function(*pay.handler.arguments(None, CONTEXT)) == Declined(id="a")
+    assert is_invalid_result(await pay.handler.function(*pay.handler.arguments(None, CONTEXT)))
 
 
 def test_a_filter_for_errors_cannot_make_finished_work_fail():
     with warnings.catch_warnings(record=True, action="error") as caught:
-        assert returning(b"a", str) == b"a"
+        assert returning(b"a", Any) == b"a"
     assert [one.category for one in caught] == [RuntimeWarning]
 
 
@@ -393,8 +417,8 @@ def test_an_ordinary_conversion_gives_no_warning(kind, payload, arrives):
     assert returning(payload, kind) is payload
 
 
-def test_a_payload_for_a_function_without_parameters_gives_a_warning():
-    with pytest.warns(RuntimeWarning, match="no parameter"):
+def test_a_payload_for_a_function_without_parameters_is_refused():
+    with pytest.raises(InvalidRequest, match="no parameter"):
         request(App().task("a")(lambda: None), {"days": 3})
 
 
@@ -429,10 +453,10 @@ def test_only_a_missing_payload_means_the_default_if_the_type_allows_none(functi
     assert given.labels.items() >= missing.labels.items()
 
 
-def test_none_is_not_refused_if_the_labels_leave_no_room_for_it():
+def test_none_is_refused_if_the_labels_leave_no_room_for_it():
     task = App().task("purge", labels=dict.fromkeys("abcdefgh", "x"))(purge)
-    with pytest.warns(RuntimeWarning, match="changed"):
-        assert run(task, None) == [30]
+    with pytest.raises(InvalidRequest, match="label"):
+        request(task, None)
 
 
 @pytest.mark.parametrize(("options", "arrives"), [({}, 30), ({"payload": None}, None)])
