@@ -22,12 +22,10 @@ from django.utils import timezone
 from orbit import sdk
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.http.tasks import LABELS_MAX
-from orbit.protocol.keys import random_key
 from orbit.runtime.exceptions import class_name, portable_line
 from orbit.runtime.tracebacks import cut_traceback
 from orbit.sdk.runner.current import ATTEMPT, Stopped
 from orbit.sdk.runner.ending import call_to_end
-from orbit.sdk.usercode.definitions import warn
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import once
 from receiver.app.queues import DEFAULT_QUEUE, parse_queue_name, version_for_queue
@@ -204,14 +202,13 @@ def _make_key(path: str) -> str:
     After a restore, a result handler that calls `enqueue` can be called again for the same result, and must not submit
     a second task. So there the key is derived from the event.
 
-    A handler for a batch of results has no single event, and `generate_key` raises NotDerivable. Such a handler should
-    pass a key, but `enqueue` has no parameter for one. So this only warns, and returns a random key.
+    A handler for a batch of results has no single event. It would have to pass a key, but `enqueue` has no parameter
+    for one. So this raises NotDerivable.
     """
     try:
         return generate_key(path)
     except NotDerivable as error:
-        warn(f"{error}, which takes an @app.task")
-        return random_key()
+        raise NotDerivable(f"{error}, which takes an @app.task, or enqueue in a function without batch=True") from None
 
 
 def _to_orbit_priority(priority: int) -> int:

@@ -144,12 +144,12 @@ class Enqueueing(TransactionTestCase):
         self.assertEqual(ids[4:], ids[:4])
         self.assertEqual(sorted(one.key for one in submitted_sync()), sorted(ids[:4]))
 
-    def test_a_batch_function_is_told_that_a_replay_would_enqueue_again(self):
+    def test_a_batch_function_cannot_enqueue_because_a_replay_would_do_it_again(self):
         results = Router()
         results.on("many", batch=True)(lambda tx, events: work.echo.enqueue())
-        with self.assertWarnsRegex(RuntimeWarning, "work.echo"):
+        with self.assertRaisesRegex(InvalidRequest, "work.echo"):
             apply_sync(results, make_event(handler="many"))
-        self.assertEqual(len(submitted_sync()), 1)
+        self.assertEqual(submitted_sync(), [])
 
     def test_priorities_keep_their_order(self):
         for priority in (-100, -76, -75, -25, -1, 0, 1, 20, 21, 81, 100):
