@@ -16,7 +16,7 @@ from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
 from orbit.cli.documents import given as given_document
 from orbit.cli.misses import has_unknown_cause, misses
 from orbit.cli.pages import every
-from orbit.cli.resends import skip_resent, warn_if_resent, warn_of_resent
+from orbit.cli.resends import refuse_resent, skip_resent
 from orbit.cli.run import FAILURE, key_option, operation_key, run, say
 from orbit.cli.selection import RETRIABLE, Selection, selection_options
 from orbit.cli.task_ids import task_to_change
@@ -271,7 +271,11 @@ def resolve(
     )
 )
 @_target_options(RETRIABLE, "NEEDS_REVIEW")
-@click.option("--again", is_flag=True, help="With --all: also the tasks that are retries themselves.")
+@click.option(
+    "--again",
+    is_flag=True,
+    help="With --all: also the tasks that are retries themselves. With one id: even if its message was sent again.",
+)
 @key_option
 @json_option
 def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> None:
@@ -286,12 +290,13 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
     that the first one has made, if they have failed too.
     """
     targets = _Targets(**options)
-    targets.only_with_all("--again", given=again)
+    targets.only_with_all("--again", given=again and len(targets.task_ids) > 1)
     if task_id := targets.single:
         name = operation_key(key)
 
         async def ask(client: OrbitClient, found: str) -> Task:
-            await warn_if_resent(client, found)
+            if not again:
+                await refuse_resent(client, found)
             return (await client.retry_task(name, found)).task
 
         _change_one(task_id, ask, as_json=as_json, key=name)
@@ -310,7 +315,7 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
         skip_listed=skip,
         # A single id is retried again if its retries have failed, and its dry run must say the same.
         skip_named=_retried_before if len(targets.task_ids) > 1 else _has_live_retry,
-        check_plan=warn_of_resent if len(targets.task_ids) == 1 else skip_resent,
+        check_plan=None if again and targets.task_ids else skip_resent,
         repeats_effects=True,
         names_refusals=True,
     )

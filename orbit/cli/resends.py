@@ -6,17 +6,20 @@ Only the receiver's database knows that. Without it, a later task with the same 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
+from typing import Final
 
 import click
 
 from orbit.cli.bulk import PATIENCE_S, Plan
-from orbit.cli.run import say
-from orbit.sdk import OrbitClient, OrbitError
+from orbit.cli.run import fail, say
+from orbit.protocol.errors import ErrorCode
+from orbit.sdk import HTTPError, OrbitClient
 from orbit.sdk.http.waiting import patiently
 from orbit.sdk.task_ids import history_of
 from orbit.terminal.lines import printable
+
+_SKIPPED: Final = "sent again, so another task may have done the work; to retry one anyway, give its id and --again"
 
 
 async def skip_resent(client: OrbitClient, plan: Plan) -> None:
@@ -24,24 +27,23 @@ async def skip_resent(client: OrbitClient, plan: Plan) -> None:
     for task_id in await _find_resent(client, plan.celery_ids):
         say(f"{printable(plan.celery_ids[task_id])} was sent again after the task {task_id}")
         del plan.tasks[task_id]
-        plan.skipped["sent again, so another task may have done the work; to retry one anyway, give only its id"] += 1
+        plan.skipped[_SKIPPED] += 1
 
 
-async def warn_of_resent(client: OrbitClient, plan: Plan) -> None:
-    """Leave such tasks in a plan, but say what their retry can do. Safe to cancel."""
-    for task_id in await _find_resent(client, plan.celery_ids):
-        say(
-            f"warning: {printable(plan.celery_ids[task_id])} was sent again, so another task may have done the work."
-            " A retry repeats it, even inside `once`"
-        )
-
-
-async def warn_if_resent(client: OrbitClient, task_id: str) -> None:
-    """Like `warn_of_resent`, for one task. Safe to cancel."""
-    with suppress(OrbitError):  # the retry reports its own errors, and needs no permission to read
-        plan = Plan()
+async def refuse_resent(client: OrbitClient, task_id: str) -> None:
+    """End the command if this is such a task. Safe to cancel."""
+    plan = Plan()
+    try:
         plan.add(await client.get_task(task_id), None)
-        await warn_of_resent(client, plan)
+    except HTTPError as error:
+        # The retry needs no permission to read, and reports an unknown task itself.
+        if error.permission is None and error.code != ErrorCode.NOT_FOUND:
+            raise
+    if await _find_resent(client, plan.celery_ids):
+        fail(
+            f"{printable(plan.celery_ids[task_id])} was sent again, so another task may have done the work. A retry"
+            " repeats it, even inside `once`; to retry all the same, add --again"
+        )
 
 
 async def _find_resent(client: OrbitClient, celery_ids: Mapping[str, str]) -> list[str]:

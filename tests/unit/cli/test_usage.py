@@ -43,7 +43,7 @@ def orbit(*arguments: str, stdin: str | None = None, **settings: str) -> Result:
         ("task", "list", "--causes", "--since", "1h"),
         ("task", "retry"),
         ("task", "retry", ID, "--all"),
-        ("task", "retry", ID, "--again"),
+        ("task", "retry", ID, ID, "--again"),
         ("task", "retry", "--all", "--key", "a"),
         ("task", "retry", "--all", "--state", "running"),
         ("task", "cancel", ID, "--handler", "a"),

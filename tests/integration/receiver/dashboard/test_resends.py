@@ -128,10 +128,10 @@ async def test_an_unchecked_retry_needs_a_warning(desk):
     assert "1 task was retried" in (await desk.press(RETRY_ALL)).text
 
 
-async def retry(variables, *arguments):
+async def retry(variables, *arguments, code=0):
     command = [sys.executable, ROOT / "cmd/orbit", "task", "retry", *arguments]
     done = await to_thread(subprocess.run, command, env=variables, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == code, done.stderr
     return done
 
 
@@ -143,6 +143,7 @@ async def test_the_command_skips_a_resent_task(desk, ran):
     done = await retry(desk.variables, *ALL_FAILED)
     assert done.stdout == "retried=1 changed_meanwhile=0 skipped=1\n"
     assert resent.facts.run.task.task_id in done.stderr
+    assert "--again" in (await retry(desk.variables, resent.facts.run.task.task_id, code=1)).stderr
     assert await desk.listed(state="failed") == ["bank:resent"]
 
 
@@ -162,5 +163,7 @@ async def test_the_command_only_retries_a_resent_task_by_itself(desk, ran, datab
         done = await retry(desk.variables, *targets, "--dry-run")
         assert done.stdout == "would_retry=1 skipped=1\n"
         assert ("may be included" in done.stderr) is (database != "readable")
-    assert "was sent again" in (await retry(desk.variables, resent)).stderr
+    assert "--again" in (await retry(desk.variables, resent, code=1)).stderr
+    assert (await retry(desk.variables, resent, "--again", "--dry-run")).stdout.startswith("would_retry=1")
+    await retry(desk.variables, resent, "--again")
     assert await desk.listed(state="failed") == ["bank:other"]
