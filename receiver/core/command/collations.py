@@ -10,7 +10,7 @@ from orbit.mysql.connection.session import COLLATION, for_server
 from orbit.protocol.embedded import FENCE_TABLE
 from receiver.core.command.check import Check, CheckState
 from receiver.core.records.migrate import conversion_ddl
-from receiver.core.records.schema import SHAPES, include_name, include_name_embedded, metadata
+from receiver.core.records.schema import include_name, include_name_embedded, metadata
 from receiver.core.setup.install import read_table_names
 
 if TYPE_CHECKING:
@@ -31,7 +31,8 @@ async def check_collations(transaction: Transaction) -> list[Check]:
         return []
     collation = for_server(COLLATION, await read_version(transaction))
     statements = [conversion_ddl(name, collation) for name in converted]
-    state = CheckState.FAILED if SHAPES.keys() & converted else CheckState.WARNING  # only these prevent a start
+    # Only the receiver's tables prevent a start.
+    state = CheckState.FAILED if metadata.tables.keys() & converted else CheckState.WARNING
     detail = f"keys that differ can count as equal, because these tables lack {collation}: {', '.join(converted)}"
     advice = f"each statement copies its table, and blocks writes to it meanwhile; run: {' '.join(statements)}"
     return [Check(state, "collation", detail, advice)]

@@ -27,7 +27,7 @@ _log: Final = get_logger("receiver.setup.patches")  # users' filters know this n
 class Patch(NamedTuple):
     """A `target` is `module:name`. It is only checked if the process has loaded `owner`, a module or a name in one.
 
-    Without a patch that `guards_writes`, a handler's rows could be lost or doubled, and nothing would fail.
+    Without a patch that `guards_writes`, rows could be lost or doubled, and nothing would fail.
     """
 
     owner: str
@@ -69,10 +69,11 @@ TRACER_FUNCTION: Final = Patch(
     "celery.app.trace:trace_task.fun",
     _is_in_closure,
     "Celery can take a stopped task for a success, and send its next steps",
+    guards_writes=True,
 )
 PATCHES: Final = (
     TRACER_FUNCTION,
-    Patch("celery.app.trace", "celery.app.trace:__trace__", _is_used, TRACER_FUNCTION.effect),
+    Patch("celery.app.trace", "celery.app.trace:__trace__", _is_used, TRACER_FUNCTION.effect, guards_writes=True),
     Patch(
         "celery.app.base:pydantic_wrapper",
         "celery.app.base:wrapper.task_fun",

@@ -19,12 +19,20 @@ from orbit.mysql.connection.session import COLLATION
 from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
-from receiver.core.records.schema import SHAPES, receiver_fence, receiver_quarantine, receiver_state, shapes_of
+from receiver.core.records.schema import (
+    SHAPES,
+    metadata,
+    receiver_fence,
+    receiver_quarantine,
+    receiver_state,
+    shapes_of,
+)
 from receiver.core.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
+    from orbit.mysql.checks.tables import TableShape
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
 
@@ -44,6 +52,7 @@ _DEFAULT_UTF8MB3: Final = frozenset({"collation_connection=utf8mb3_general_ci", 
 """Django before 5.2 connects like this by default, and utf8mb4 has all its characters. Older servers call it utf8."""
 _GUARDS: Final = shapes_of(receiver_quarantine, receiver_state, receiver_fence)
 """The further tables on whose structure the storing of results depends. `setup.tables` decides if they must exist."""
+_FURTHER_TABLES: Final = shapes_of(*(table for name, table in metadata.tables.items() if name not in SHAPES))
 
 _log: Final = get_logger("receiver.setup.startup")  # users' filters know this name
 
@@ -72,12 +81,18 @@ async def check_at_start(lane: Lane) -> None:
     settings, tables = await lane.read(lambda tx: check_database(tx, INIT_ADVICE), budget_s=CALL_TIMEOUT_S)
     # A `breaking` difference would store events wrongly. An `unwelcome` one, an added foreign key, would not,
     # but should be corrected.
-    guards = await lane.read(lambda tx: read_tables(tx, _GUARDS), budget_s=CALL_TIMEOUT_S)
-    broken_guards = judge_shape({name: _GUARDS[name] for name in guards}, guards).breaking
-    if refused := [*settings, *tables.breaking, *tables.unwelcome, *broken_guards]:
+    further = await lane.read(lambda tx: read_tables(tx, _FURTHER_TABLES), budget_s=CALL_TIMEOUT_S)
+    if refused := [*settings, *tables.breaking, *tables.unwelcome, *_judge_further_tables(further)]:
         raise DatabaseRefused(refused)
     if tables.harmless:
         _log.warning("tables were changed", found="; ".join(tables.harmless), effect="none")
+
+
+def _judge_further_tables(found: Mapping[str, TableShape]) -> Iterator[Problem]:
+    """Each table has keys, so in none of them may `a` and `A` count as equal."""
+    for name in found:
+        problems = judge_shape({name: _FURTHER_TABLES[name]}, found).breaking
+        yield from problems if name in _GUARDS else filter(is_other_collation, problems)
 
 
 async def tables_without_rollback(transaction: Transaction) -> str:

@@ -40,6 +40,13 @@ async def test_the_advice_restores_every_column(receiver, variables):
     await check_at_start(receiver.lane())
 
 
+@pytest.mark.parametrize("table", ["receiver_outbox", "receiver_messages", "receiver_receipts"])
+async def test_one_converted_table_prevents_the_start(receiver, table):
+    await receiver.sql(f"ALTER TABLE {table} CONVERT TO CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci")
+    with pytest.raises(DatabaseRefused, match=table):
+        await check_at_start(receiver.lane())
+
+
 @pytest.mark.long
 async def test_an_embedded_orbit_tells_keys_apart_again(embedded):  # noqa: F811
     await convert(embedded)

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from receiver.celery.tracer.closure import wrap_task_function
-from receiver.core.setup import patches
+from receiver.core.setup import StartRefused, patches
 
 pytestmark = pytest.mark.lowest
 
@@ -53,6 +53,9 @@ def test_a_renamed_target_is_reported(patch, monkeypatch, tmp_path):
         copy.write_text(re.sub(rf"\b{name}\b", "renamed", Path(module.__file__).read_text()))
         monkeypatch.setattr(module, "__spec__", spec_from_file_location(module_name, copy))
     assert reported() == [("patch misses its target", patch.target)]
+    if patch.owner == "celery.app.trace":
+        with pytest.raises(StartRefused, match="stopped task"):
+            patches.require_write_guards()
 
 
 def test_unreadable_code_does_not_pass(monkeypatch, tmp_path):
