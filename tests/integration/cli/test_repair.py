@@ -189,7 +189,7 @@ async def test_changes_by_others_after_the_list_are_counted(through, floor, node
 
     async def overtaken(line, ask):
         answer = await ask()
-        if line.startswith("GET"):
+        if line.startswith("GET") and "/v1/permissions" not in line:
             await resolve(api, ids[0], "SUCCEEDED")
             await Shell(folder, node.base_url, credentials)(*RETRY_ALL, "--cause", TIMEOUT)
         return answer
@@ -245,6 +245,8 @@ async def test_a_signal_is_answered_with_how_far_the_command_has_come(through, f
     requests, ended = [], asyncio.Event()
 
     async def hanging(line, ask):
+        if "/v1/permissions" in line:
+            return await ask()
         requests.append(line)
         if len(requests) <= answered:
             return await ask()
