@@ -36,6 +36,7 @@ comparison       no I/O: whether a stored value comes back as it was
 unset            no I/O: which fields of a stored Pydantic model were never set
 eager            warns in an eager Celery task, which has no receipt, about what would go wrong in a worker
 lost_rows        in a replay, holds the tasks whose rows a restore has lost
+celery_worker    refuses `once` under `celery worker`, which gives it no receipts
 message_search   looks up the messages of `first_time`, in all databases of a project
 retention/       deletes old receipts and messages
 commands/        shows and prunes messages, and has the checks of `receiver doctor`

@@ -8,8 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial, update_wrapper
 from importlib import import_module
-from logging import getLogger
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from msgspec import UNSET
 
@@ -17,7 +16,7 @@ from orbit.sdk.runner.ending import before_tasks
 from orbit.sdk.usercode.functions import called, yields
 from receiver.app.once import MARKER_ATTRIBUTE
 from receiver.django.installed import is_django_app_configured
-from receiver.receipts import eager
+from receiver.receipts import celery_worker, eager
 from receiver.receipts.call import CURRENT_TRANSACTION, OnceCall, name_of
 from receiver.receipts.callers import callers_from
 from receiver.receipts.content import digest_of
@@ -42,8 +41,6 @@ before_tasks(follow_passed_work)
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-_standard_log: Final = getLogger("receiver.once")  # `celery worker` has the application's logging, not ours
 
 
 @overload
@@ -76,9 +73,10 @@ def once(
     With SQLAlchemy, `session` is the application's `scoped_session`, `sessionmaker` or `async_sessionmaker`. With the
     last two, the function gets its session by a parameter named `session`. Its own `commit()` only sets a savepoint.
 
-    Outside of a task, it is a plain transaction. A use that could skip or double a write raises RuntimeError, and so
-    does a return value that cannot be stored. Nothing of such a call is committed. A value that would come back changed
-    is returned by the first call, with a warning, and a later attempt gets RuntimeError if it uses that value.
+    Outside of a task, it is a plain transaction. A use that could skip or double a write raises RuntimeError, as under
+    `celery worker`, and so does a return value that cannot be stored. Nothing of such a call is committed. A value that
+    would come back changed is returned by the first call, with a warning, and a later attempt gets RuntimeError if it
+    uses that value.
     """
     if function is None:
         return partial(once, key=key, content=content, session=session)
@@ -159,7 +157,7 @@ def _dispatch_call(
 ) -> Any:
     run, outer = current_run(), CURRENT_TRANSACTION.get()
     if run is None:
-        _warn_under_celery_worker(function)
+        celery_worker.refuse_unless_accepted(name_of(function))
         if eager.is_outermost_call():
             if not key:
                 eager.check_call_without_key(function)
@@ -212,18 +210,3 @@ def _refuse_iterators(function: Callable[..., Any], arguments: tuple[object, ...
                 f"once: {name_of(function)} got a {type(argument).__name__}, which can only be read once, but the call"
                 " can be skipped or repeated; pass a list"
             )
-
-
-def _warn_under_celery_worker(function: Callable[..., Any]) -> None:
-    if (state := sys.modules.get("celery._state")) is None or (task := state.get_current_worker_task()) is None:
-        return
-    if not task.request.is_eager and not getattr(task, "exactly_once", False):
-        _warn_of_plain_transaction(name_of(function))
-
-
-@cache
-def _warn_of_plain_transaction(name: str) -> None:
-    _standard_log.warning(
-        "once is only a plain transaction under `celery worker`, so %s can write its rows twice; use `receiver work`",
-        name,
-    )

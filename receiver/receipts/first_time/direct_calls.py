@@ -11,6 +11,8 @@ import traceback
 from types import FrameType
 from typing import Any, Final
 
+from receiver.receipts.celery_worker import apps_of_celery_worker
+
 _TASK_CLASSES: Final = ("celery.app.task", "receiver.app.task")
 _DJANGO_TASK_CLASSES: Final = ("django.tasks.base", "django_tasks.base")
 _BACKENDS_WITHOUT_OTHER_WORKER: Final = ("receiver.django.backend", "backends.immediate", "backends.dummy")
@@ -23,7 +25,7 @@ def is_direct_call(caller: FrameType) -> bool:
     It is false in another system's worker, which can run a task twice, and outside of any task.
     """
     if (state := sys.modules.get("celery._state")) is not None:
-        if _is_celery_worker(state):
+        if apps_of_celery_worker(state):
             return False
         # Celery has a "worker task" under a worker and in `apply()`, but only a "current task" in a plain `task()`.
         if state.get_current_worker_task() is not None:
@@ -33,16 +35,6 @@ def is_direct_call(caller: FrameType) -> bool:
     # Celery does not know of a call of `task.run()`, of one through Flask's base class, or of a coroutine that is
     # awaited. Nor does it know the tasks of our App or of Django.
     return any(_is_task(frame.f_globals.get(frame.f_code.co_name)) for frame, _ in traceback.walk_stack(caller))
-
-
-def _is_celery_worker(state: Any) -> bool:
-    """Whether this process belongs to `celery worker`. Celery's stack cannot tell in a thread that a task has started.
-
-    That command marks its app in each of its processes. Our own worker and `run_tasks` leave the same mark.
-    """
-    if "receiver.celery.worker.tasks" in sys.modules:
-        return False
-    return any(app.use_fast_trace_task for app in list(state._get_active_apps()))  # noqa: SLF001 - no public list
 
 
 def _running_celery_tasks(state: Any) -> list[Any]:

@@ -90,20 +90,30 @@ def redis(tmp_path):
         yield url
 
 
-async def test_under_celery_worker_it_is_a_plain_transaction_and_warns_once(site, redis):
+@pytest.mark.medium
+async def test_celery_worker_refuses_it_until_a_setting_accepts_a_plain_transaction(site, redis):
     tasks = "tests.support.django_once.tasks"
-    sending = f"from {tasks} import whole; [whole.delay('plain', step) for step in range(3)]"
-    receipts = await site.column("SELECT COUNT(*) FROM receiver_receipts")
-    site.points.order("fail", "plain.1")
-    await site.manage("shell", "-c", sending, SITE_BROKER=redis)
-
     command = ("-A", f"{tasks}:celery", "worker", "-c", "1", "--without-mingle")
-    async with ReceiverProcess(*command, variables=site.variables | {"SITE_BROKER": redis}, module="celery") as worker:
+    variables = site.variables | {"SITE_BROKER": redis}
+    receipts = await site.column("SELECT COUNT(*) FROM receiver_receipts")
+
+    sending = f"from {tasks} import whole, in_thread; whole.delay('refused'); in_thread.delay('refused')"
+    await site.manage("shell", "-c", sending, SITE_BROKER=redis)
+    async with ReceiverProcess(*command, variables=variables, module="celery") as worker:
+        try:
+            await until(lambda: said(worker, "raised unexpected: RuntimeError") == 2)
+        finally:
+            await stop(worker)  # its child would survive SIGKILL
+    assert said(worker, "receiver_accept_unprotected_once")
+    assert await site.rows("refused") == []
+
+    site.points.order("fail", "plain.1")
+    sending = f"from {tasks} import whole; [whole.delay('plain', step) for step in range(3)]"
+    await site.manage("shell", "-c", sending, SITE_BROKER=redis)
+    async with ReceiverProcess(*command, variables=variables | {"SITE_GOES_BACK": "1"}, module="celery") as worker:
         try:
             await site.points.reached("plain.2.committed")
         finally:
-            await stop(worker)  # its child would survive SIGKILL
-
+            await stop(worker)
     assert await site.rows("plain") == [(0, 0), (2, 0)]
-    assert said(worker, "only a plain transaction under `celery worker`") == 1
     assert await site.column("SELECT COUNT(*) FROM receiver_receipts") == receipts

@@ -23,3 +23,5 @@ else:
     CELERY_RESULT_BACKEND = "receiver.celery:Backend"
 CELERY_TASK_QUEUES = {"celery": {}, "bulk": {}, "narrow": {}}
 CELERY_IMPORTS = os.environ.get("SITE_IMPORTS", "").split()
+if "SITE_GOES_BACK" in os.environ:
+    CELERY_RECEIVER_ACCEPT_UNPROTECTED_ONCE = True

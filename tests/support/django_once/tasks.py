@@ -2,6 +2,7 @@
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -48,6 +49,12 @@ def import_steps(name, count, seconds=0):
 
 whole = celery.task(name="whole")(once(save))
 celery_steps = celery.task(name="steps", acks_late=True)(import_steps)
+
+
+@celery.task(name="in_thread")
+def in_thread(name):
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(once(save), name).result()
 
 
 @celery.task(name="retrying", bind=True)
