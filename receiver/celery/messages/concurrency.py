@@ -4,8 +4,8 @@ On a call, the option is a property of the message. On a task, it is a string or
 arguments. That is evaluated for each message, because a step of a canvas only gets its arguments when it is sent, and a
 retry can change them.
 
-Celery accepts any name for an option, and applications had their own of this name before we did. So an option that
-cannot be a key is ignored with a warning, and is no error.
+An option that gives no key is refused, because the task would run without the protection that it asks for. An
+application that has an option of its own with this name must rename it.
 """
 
 from __future__ import annotations
@@ -33,6 +33,9 @@ OPTION: Final = "concurrency_key"
 _VALID_IN_ORBIT: Final = re.compile(rb"[!-~]{1,128}")
 _READABLE_PREFIX_BYTES: Final = 63
 """How much of an invalid key is kept. With a separator and a digest, this makes the longest key that Orbit takes."""
+_REFUSED: Final = "refused_key"
+"""The property of a message whose option is no key. Only a step is stored with it, and its worker then fails it."""
+_DOES_NOT_FIT: Final = object()
 _POSITIONAL_KINDS: Final = frozenset({inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.POSITIONAL_ONLY})
 
 # This is a logger of the standard library, because a process that sends tasks has the application's logging, not ours.
@@ -41,12 +44,22 @@ _standard_log: Final = getLogger("receiver.celery")
 
 def with_inherited_option(celery: Any, message: Message) -> Message:
     """Give a new message the option of the call that it retries, or of its schedule's entry."""
-    if message["properties"].get(OPTION) is not None:
-        return message
-    key = _option_of_retried_call(message["headers"])
+    properties = message["properties"]
+    if (key := properties.get(OPTION)) is None:
+        key = _option_of_retried_call(message["headers"])
     if key is None:
         key = _option_of_schedule_entry(celery, message)
-    return message if key is None else message | {"properties": message["properties"] | {OPTION: key}}
+    if key is None:
+        return message
+    return message | {"properties": properties | {OPTION: key} | ({} if _is_valid_key(key) else {_REFUSED: True})}
+
+
+def without_ignored_option(message: Message) -> Message:
+    """Drop a stored call's option if it is no key, and a release up to 0.13.0 has queued the call nevertheless."""
+    properties = message["properties"]
+    if properties.get(OPTION) is None or _is_valid_key(properties[OPTION]) or _REFUSED in properties:
+        return message
+    return message | {"properties": {name: value for name, value in properties.items() if name != OPTION}}
 
 
 def _option_of_retried_call(headers: Mapping[str, Any]) -> object:
@@ -72,22 +85,15 @@ def _option_of_schedule_entry(celery: Any, message: Message) -> object:
 
 
 def has_option(task: Any) -> bool:
-    """Whether a task has the option, even one that is ignored."""
     return _declared_option(task) is not None
-
-
-def effective_option(task: Any) -> object:
-    """Return a task's option, or None if it has none or has one that is always ignored."""
-    value = _declared_option(task)
-    return None if value is None or _reason_to_ignore(task, value) else value
 
 
 def check_option(task: Any) -> IgnoredSetting | None:
     """Return what is wrong with a task's option, as far as that can be known without a call."""
     if (value := _declared_option(task)) is None:
         return None
-    if ignored := _reason_to_ignore(task, value):
-        return ignored
+    if problem := _find_problem(task, value):
+        return problem
     if isinstance(value, str) and value in _python_signature_of(task).parameters:
         return IgnoredSetting(
             f"task {task.name}: its {OPTION} is one key for all calls, and not the parameter {value}",
@@ -97,17 +103,17 @@ def check_option(task: Any) -> IgnoredSetting | None:
 
 
 def _declared_option(task: Any) -> object:
-    """Return the string or function that a task declares as its option, or None.
+    """Return the value or function that a task declares as its option, or None.
 
     A method or a property of this name belongs to the application, and is not an option.
     """
     if task is None:
         return None
     value = vars(task).get(OPTION, inspect.getattr_static(task.__class__, OPTION, None))  # the task can be a proxy
-    if value is None or isinstance(value, str):
-        return value
     if isinstance(value, staticmethod):
         return value.__func__
+    if not (callable(value) or hasattr(value, "__get__")):
+        return value
     # `@app.task(concurrency_key=function)` makes a class with the options as its attributes, so the function looks like
     # a method. Only such a generated class has `__wrapped__`, which tells it from one that the application wrote.
     class_attributes = vars(task.__class__)
@@ -115,13 +121,13 @@ def _declared_option(task: Any) -> object:
     return value if is_option and callable(value) else None
 
 
-def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
+def _find_problem(task: Any, value: object) -> IgnoredSetting | None:
     # An `exactly_once` body only runs when its task has ended in Orbit, and freed its key.
     if getattr(task, "exactly_once", False):
-        return _exactly_once_warning(task.name)
-    if callable(value) and not _can_be_called(value, task):
-        return _wrong_parameters_warning(task.name)
-    return None
+        return _with_exactly_once(task.name)
+    if callable(value):
+        return None if _can_be_called(value, task) else _wrong_parameters(task.name)
+    return None if _is_valid_key(value) else _wrong_type(task.name)
 
 
 def _can_be_called(function: Callable[..., object], task: Any) -> bool:
@@ -169,30 +175,34 @@ def _takes_var_keywords(signature: inspect.Signature) -> bool:
 
 
 def key_from_call_option(celery: Any, task_name: str, value: object) -> str | None:
+    """Raises InvalidRequest."""
     if value is not None and getattr(celery.tasks.get(task_name), "exactly_once", False):
-        _warn_once(_exactly_once_warning(task_name))
-        return None
+        raise _refusal(_with_exactly_once(task_name))
     return _to_orbit_key(task_name, value)
 
 
 def key_from_task_option(task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> str | None:
     """Return the key that a task's own option gives to these arguments. Raises InvalidRequest."""
-    if warning := check_option(task):
-        _warn_once(warning)
-    value = effective_option(task)
+    if problem := check_option(task):
+        if problem.is_refused:
+            raise _refusal(problem)
+        _warn_once(problem)
+    value = _declared_option(task)
     if callable(value):
         try:
             value = _call_key_function(_bind_self(value, task), task, args, kwargs)
         except Exception as error:
             # The error's own text can contain an argument.
             raise InvalidRequest(f"task {task.name}: its {OPTION} function raised {class_name(error)}") from error
+        if value is _DOES_NOT_FIT:
+            raise _refusal(_wrong_parameters(task.name))
     return _to_orbit_key(task.name, value)
 
 
 def _call_key_function(
     function: Callable[..., object], task: Any, args: Sequence[object], kwargs: Mapping[str, object]
 ) -> object:
-    """Call a key function with those of the task's arguments that it names. Return None if they do not fit.
+    """Call a key function with those of the task's arguments that it names. Return `_DOES_NOT_FIT` if it lacks one.
 
     They are matched by name, so that the key does not depend on how a caller has passed them.
     """
@@ -211,8 +221,7 @@ def _call_key_function(
     except TypeError:
         if _can_bind(signature, args, kwargs):  # the arguments fit, so the error is from the function's own code
             raise
-    _warn_once(_wrong_parameters_warning(task.name))
-    return None
+    return _DOES_NOT_FIT
 
 
 def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, is_starmap: bool) -> str | None:
@@ -232,7 +241,7 @@ def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, is_starmap: bool) -> 
     return next(iter(keys), None)
 
 
-def is_valid_key(value: object) -> TypeGuard[str | int | UUID]:
+def _is_valid_key(value: object) -> TypeGuard[str | int | UUID]:
     """Whether a value can be a key. The texts of other types can differ between equal values."""
     return isinstance(value, str | int | UUID) and not isinstance(value, bool)
 
@@ -244,10 +253,8 @@ def _to_orbit_key(task_name: str, key: object) -> str | None:
     """
     if key is None:
         return None
-    if not is_valid_key(key):
-        reason = f"task {task_name}: its {OPTION} is ignored, because it is not a string, an int or a UUID"
-        _warn_once(IgnoredSetting(reason, "give one of these, or rename the option"))
-        return None
+    if not _is_valid_key(key):
+        raise _refusal(_wrong_type(task_name))
     text = _text_of(key).encode(errors="surrogatepass")
     if _VALID_IN_ORBIT.fullmatch(text):
         return text.decode()
@@ -265,18 +272,23 @@ def _text_of(key: str | int | UUID) -> str:
     return int.__repr__(key) if isinstance(key, int) else UUID.__str__(key)
 
 
-def _exactly_once_warning(task_name: str) -> IgnoredSetting:
-    return IgnoredSetting(
-        f"task {task_name}: its {OPTION} is ignored, because it does not hold with exactly_once",
-        "use @once instead, or rename the option",
-    )
+def _with_exactly_once(task_name: str) -> IgnoredSetting:
+    reason = f"task {task_name}: its {OPTION} does not hold with exactly_once"
+    return IgnoredSetting(reason, "use @once instead, or rename the option", is_refused=True)
 
 
-def _wrong_parameters_warning(task_name: str) -> IgnoredSetting:
-    return IgnoredSetting(
-        f"task {task_name}: its {OPTION} is ignored, because that function needs other arguments than the task gets",
-        "let it take the task's parameters by name, or rename the option",
-    )
+def _wrong_parameters(task_name: str) -> IgnoredSetting:
+    reason = f"task {task_name}: its {OPTION} function needs other arguments than the task gets"
+    return IgnoredSetting(reason, "let it take the task's parameters by name, or rename the option", is_refused=True)
+
+
+def _wrong_type(task_name: str) -> IgnoredSetting:
+    reason = f"task {task_name}: its {OPTION} is not a string, an int or a UUID"
+    return IgnoredSetting(reason, 'give one of these, such as f"{kind}-{id}", or rename the option', is_refused=True)
+
+
+def _refusal(problem: IgnoredSetting) -> InvalidRequest:
+    return InvalidRequest(f"{problem.reason}; {problem.todo}")
 
 
 @lru_cache(maxsize=1000)

@@ -51,7 +51,7 @@ class TaskExecution(TracedRun):
         Raises Withdrawn if the message is sent again, and WorkerFailure if the key cannot be computed.
         """
         celery, key = self._task.app, context.key or context.task_id
-        # An `exactly_once` task is checked even with a key, so that `concurrency_key_of` warns that the key is ignored.
+        # An `exactly_once` task is checked even with a key, so that `concurrency_key_of` refuses that.
         if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
             return
         try:

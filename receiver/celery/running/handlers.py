@@ -17,7 +17,7 @@ from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.celery import backend
 from receiver.celery.exactly_once import body
-from receiver.celery.messages import encrypted
+from receiver.celery.messages import concurrency, encrypted
 from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
     find_exactly_once_task,
@@ -65,7 +65,7 @@ class Handlers:
 
     def run(self, payload: Raw, context: TaskContext) -> object:
         """Run a message, and return the result for Orbit. `worker.gate` has checked its revocation and rate limit."""
-        message = self._parse_message(payload)
+        message = concurrency.without_ignored_option(self._parse_message(payload))
         task, headers = self._task_of(message), message["headers"]
         keeps_value = task.name in self.keeps_value
 

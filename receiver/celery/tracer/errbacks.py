@@ -72,10 +72,7 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
     task = celery.tasks.get(errback.task)
     if task is None or errback.subtask_type:
         return False  # Celery sends it anyway
-    has_concurrency_key = (
-        concurrency.is_valid_key(errback.options.get(concurrency.OPTION))
-        or concurrency.effective_option(task) is not None
-    )
+    has_concurrency_key = errback.options.get(concurrency.OPTION) is not None or concurrency.has_option(task)
     return has_concurrency_key or is_exactly_once(task) or is_wrapped_in_once(task)
 
 

@@ -16,6 +16,7 @@ from orbit.mysql.dsn import DSN
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import ATTEMPT
 from receiver import once
+from receiver.celery.messages import concurrency
 from tests.support.processes.waiting import until
 from tests.support.receiver.celery_apps import concurrency_key_jobs
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
@@ -65,50 +66,64 @@ async def test_retries_steps_and_tasks_sent_by_name_run_with_their_keys(site):
 
 
 @pytest.mark.parametrize(
-    ("of_task", "of_call", "key"),
+    ("of_task", "of_call"),
     [
-        ({"concurrency_key": lambda args, kwargs: f"lock-{args[0]}"}, None, None),
-        ({"concurrency_key": lambda account: ("secret", account)}, None, None),
-        ({"concurrency_key": None}, ("secret", 7), None),
-        ({}, ("secret", 7), "account-7"),
-        ({"concurrency_key": "account"}, None, "account"),
+        ({"concurrency_key": lambda account: ("secret", account)}, None),
+        ({"concurrency_key": ("secret", 7)}, None),
+        ({}, ("secret", 7)),
+        ({"concurrency_key": lambda args, kwargs: f"lock-{args[0]}"}, None),
+        ({"exactly_once": True}, None),
+        ({"exactly_once": True, "concurrency_key": None}, "secret"),
     ],
 )
-async def test_an_option_that_was_not_meant_for_us_only_causes_one_warning(site, caplog, of_task, of_call, key):
+async def test_an_option_that_gives_no_key_is_refused(site, of_task, of_call):
     task = noting_task(site, **of_task)
-    assert await site.value(task.s(7).set(concurrency_key=of_call) | task.s().set(concurrency_key=of_call)) == 7
-    assert site.calls == [key, key]
-    (warning,) = (message for message in caplog.messages if "concurrency_key" in message)
-    assert task.name in warning
-    assert "secret" not in warning
+    for canvas in (task.s(7), task.map([7])):
+        with pytest.raises(InvalidRequest, match=f"{task.name}.*rename the option") as raised:
+            await to_thread(canvas.set(concurrency_key=of_call).apply_async)
+        assert "secret" not in str(raised.value)
+    assert await site.run() == []
+
+
+async def test_a_string_that_names_a_parameter_is_one_key_with_a_warning(site, caplog):
+    task = noting_task(site, concurrency_key="account")
+    assert await site.value(task.s(7) | task.s()) == 7
+    assert site.calls == ["account", "account"]
+    assert [task.name in message for message in caplog.messages if "concurrency_key" in message] == [True]
 
 
 async def test_only_a_call_shows_whether_some_functions_get_their_arguments(site):
     def in_region(account, region):
         return f"{account}-{region}"
 
-    def work(**options):
-        site.calls.append(held_key())
-
     await site.ended(noting_task(site, concurrency_key=wraps(in_region)(lambda account: in_region(account, "eu"))).s(7))
-    for function in (lambda account: account, lambda args, kwargs: args[0]):
-        await site.ended(site.task(work, concurrency_key=function).s(account=7))
-    assert site.calls == ["7-eu", "7", None]
+    await site.ended(site.task(lambda **_: site.calls.append(held_key()), concurrency_key=lambda user: user).s(user=7))
+    assert site.calls == ["7-eu", "7"]
+    with pytest.raises(InvalidRequest, match="other arguments"):
+        await site.ended(site.task(lambda **_: None, concurrency_key=lambda args, kwargs: args[0]).s(account=7))
 
 
-async def test_the_option_is_ignored_with_a_warning_beside_exactly_once(site, caplog):
-    def work(value):
-        site.calls.append(value)
+@pytest.mark.long
+async def test_a_refused_option_fails_a_step_and_a_task_that_was_sent_by_name(site):
+    body = site.task(lambda: site.calls.append("ran"), exactly_once=True)
+    by_name = await send_by_name(site, body, concurrency_key="key")
+    step = await site.ended(site.echo.s(1) | noting_task(site).s().set(concurrency_key=("account", 7)))
+    assert ([await site.state(result.id) for result in (by_name, step)], site.calls) == (["FAILURE"] * 2, [1])
 
-    def body(**options):
-        return site.task(work, exactly_once=True, **options)
 
-    of_task, of_function, of_call = body(concurrency_key="key"), body(concurrency_key=lambda value: value["id"]), body()
-    await send_by_name(site, of_call, 0, concurrency_key="key")
-    await site.ended(group(of_task.s(1), of_function.s(2), of_call.s(3).set(concurrency_key="key"), of_task.map([4])))
-    assert sorted(site.calls) == [0, 1, 2, 3, 4]
-    warnings = [message for message in caplog.messages if "exactly_once" in message]
-    assert all(any(task.name in warning for warning in warnings) for task in (of_task, of_function, of_call))
+@pytest.mark.long
+async def test_a_call_that_was_queued_with_an_ignored_option_still_runs_and_retries(site, monkeypatch):
+    def flaky(self):
+        site.calls.append(held_key())
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(concurrency, "key_from_call_option", lambda *_: None)  # as 0.13.0 sends it
+        patch.setattr(concurrency, "with_inherited_option", lambda _, message: message)
+        await to_thread(site.task(flaky, bind=True).apply_async, concurrency_key=("account", 7))
+    await site.run()
+    assert site.calls == [None, None]
 
 
 async def test_a_subclass_has_the_key_of_its_value_also_in_a_retry(site):
