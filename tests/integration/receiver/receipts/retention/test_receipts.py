@@ -6,6 +6,7 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.pool import LanePool
+from orbit.sdk import ForgetKeys
 from receiver.core.config.retention import Retention
 from receiver.core.repair import RepairRefused
 from receiver.core.restore.fence import Fence
@@ -73,6 +74,7 @@ async def test_receipts_stay_while_a_run_can_follow_and_go_before_their_key_is_f
 
         desk.broken.unlink()
         await desk.press((await desk.open("task?id=fail")).link("Retry"))
+        await client.forget_keys(client.credentials.queue_id, ForgetKeys(key="keyed"))
         await desk.commit(book.statement("keyed", key="keyed"))
         await settled(7)
     assert await desk.notes() == ["crash", "direct", "fail", "keyed", "keyed", "retry", "same id"]
