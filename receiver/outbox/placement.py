@@ -6,12 +6,12 @@ the one that `schema_translate_map` names for this one statement, or else that o
 
 from __future__ import annotations
 
-import os
 import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.runtime.settings import Environment, SettingsError
+from orbit.runtime.variables import VARIABLES
 from receiver.core.config.names import DSN_VARIABLE
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.outbox import tenants
@@ -42,7 +42,7 @@ def find_place(context: Any) -> Place:
     if shared is False or CURRENT_CALL.get() is not None:
         return Place(mapped)
     try:
-        variables = context.execution_options.get(VARIABLES_OPTION, lambda: os.environ)()
+        variables = context.execution_options.get(VARIABLES_OPTION, lambda: VARIABLES)()
         configured = _database_in(Environment(variables).secret(DSN_VARIABLE))
     except ValueError as error:
         if mapped and mapped != _mapped_database(context.root_connection.get_execution_options()):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING
 
+from orbit.runtime.variables import VARIABLES
 from receiver.core.feature import Feature
 
 if TYPE_CHECKING:
@@ -40,4 +40,4 @@ class Hooks(Feature):
         from receiver.receipts.commands.doctor import diagnose_first_time
         from receiver.receipts.commands.without_orbit import database_has_orbit, settings_have_orbit
 
-        return None if settings_have_orbit() or database_has_orbit() else diagnose_first_time(os.environ)
+        return None if settings_have_orbit() or database_has_orbit() else diagnose_first_time(VARIABLES)

@@ -18,7 +18,6 @@ outcome even if the task catches it.
 from __future__ import annotations
 
 import hashlib
-import os
 import threading
 from contextlib import contextmanager
 from functools import cached_property
@@ -30,6 +29,7 @@ from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.json import strict
 from orbit.protocol.receipts import RERUN_LABEL, Receipts
 from orbit.runtime.settings import Environment
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveWay, Stopped
 from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
 from orbit.sdk.runner.review import NeedsReview
@@ -212,7 +212,7 @@ class Run:
         return Stopped if self.context.cancelled.is_set() or self.attempt.is_overdue() else None
 
     def _variables(self) -> Mapping[str, str]:
-        return os.environ
+        return VARIABLES
 
     def _can_resume_elsewhere(self) -> bool:
         return self.context.attempt_number < self.context.max_attempts

@@ -11,10 +11,12 @@ import os
 from orbit.runtime import advice
 from orbit.runtime.extras import MissingExtra, needing
 from orbit.runtime.settings import SettingsError
+from orbit.runtime.variables import VARIABLES
 from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound, not_imported
 from orbit.terminal.app import named_app
 from receiver.app.definition import App
+from receiver.core.command.exports import export_settings
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.handler.function import is_handler_named
 from receiver.django.config import from_running_django
@@ -41,7 +43,7 @@ def use_app(name: str) -> None:
     app = _import_app(name, os.environ.get(HANDLER_VARIABLE))
     os.environ[HANDLER_VARIABLE] = name
     # The import may have set Django up. Django's settings then supply those of our variables that are not set yet.
-    os.environ.update(from_running_django(os.environ))
+    export_settings(from_running_django(VARIABLES))
     celery_variables = {}
     if app.celery is not None:
         from receiver.celery.database import dsn_variable_from_celery
@@ -50,7 +52,7 @@ def use_app(name: str) -> None:
             app.celery.conf.get("imports")  # Celery imports its settings at their first use
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's settings", str(not_imported(error))) from None
-        os.environ.update(celery_variables := dsn_variable_from_celery(os.environ))
+        export_settings(celery_variables := dsn_variable_from_celery(VARIABLES))
     # The commands that our messages suggest need `-A NAME` if they cannot find the database without the app. Django may
     # have set `advice.program` already.
     if advice.program is None and (celery_variables or named_app()):

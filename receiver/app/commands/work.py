@@ -36,6 +36,7 @@ from receiver.app.gate import gate_of
 from receiver.app.revoked import RevocationReader
 from receiver.app.start import declare_schedules, ensure_subscription
 from receiver.app.worker import running_worker
+from receiver.core.command.exports import export_settings
 from receiver.core.command.run import (
     EXIT_FAILURE,
     EXIT_USAGE,
@@ -182,9 +183,7 @@ def _load_app(name: str | None, app_option: str | None) -> None:
     Its name goes into RECEIVER_HANDLER, from which `load_consume_settings` later takes the App.
     """
     is_unnamed = not (name or app_option or os.environ.get(HANDLER_VARIABLE))
-    os.environ.update(
-        read_settings(partial(set_up_django_and_read_variables, stores_results=False, required=is_unnamed))
-    )
+    export_settings(read_settings(partial(set_up_django_and_read_variables, stores_results=False, required=is_unnamed)))
     if app_option:
         name = read_settings(lambda _: resolve_app_option(app_option))
     name = name or os.environ.get(HANDLER_VARIABLE) or (PROJECT_APP_NAME if is_django_app_ready() else None)

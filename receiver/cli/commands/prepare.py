@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import reserve_stdout
+from orbit.runtime.variables import VARIABLES
 from orbit.terminal.app import named_app
 from receiver import features
+from receiver.core.command.exports import export_settings
 from receiver.core.command.orbit_access import LONG_RUNNING_COMMANDS
 from receiver.core.command.run import exit_on_error, get_orbit_variables_or_exit, read_settings
 from receiver.core.settings import check_orbit_is_named
@@ -46,7 +47,7 @@ def _export_app_settings(*, stores_results: bool) -> None:
     user's rows. With --app, that app becomes the handler, so there is no such error.
     """
     app_option = named_app()
-    os.environ.update(
+    export_settings(
         read_settings(partial(features.variables, sets_up=True, stores_results=stores_results and not app_option))
     )
     if app_option:
@@ -62,7 +63,7 @@ def export_project_handler() -> None:
     Exits if the project seems to have forgotten its handler.
     """
     if not named_app():
-        os.environ.update(read_settings(partial(features.variables, sets_up=True, stores_results=True)))
+        export_settings(read_settings(partial(features.variables, sets_up=True, stores_results=True)))
 
 
 def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
@@ -74,7 +75,7 @@ def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
         reserve_stdout()
     _export_app_settings(stores_results=False)
     if not starts_node:
-        return os.environ
+        return VARIABLES
     variables = get_orbit_variables_or_exit()
     with exit_on_error():
         check_orbit_is_named(variables)

@@ -3,7 +3,6 @@
 Each passes its arguments to the program of the same name, which takes over the process.
 """
 
-import os
 import shlex
 import sys
 from argparse import ArgumentParser
@@ -13,6 +12,7 @@ from typing import ClassVar, Final, NoReturn
 from django.core.management import BaseCommand, CommandError
 
 from orbit.runtime import advice
+from orbit.runtime.variables import set_privately
 
 _DSN_VARIABLES: Final = ("ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_DSN_FILE")
 """They are not imported from `receiver.core.settings`, which would make --help wait for the SDK and SQLAlchemy."""
@@ -38,10 +38,9 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
         advice.program = shlex.join([*_launch_command(argv[0]), "receiver", *django_options])
         sys.argv = [f"{argv[0]} {self.name}", *rest]
         # The program would also look for its database in these variables, but here only Django's settings may name it.
-        # With --reload they stay, because a child process loads the settings again, which may read them.
-        if "--reload" not in rest:
-            for name in _DSN_VARIABLES:
-                os.environ.pop(name, None)
+        # They stay in `os.environ`, because a child process may load the settings again, which may read them.
+        for name in _DSN_VARIABLES:
+            set_privately(name, "")
         self.launch()
 
     def print_help(self, prog_name: str, subcommand: str) -> NoReturn:
