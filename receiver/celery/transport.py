@@ -12,12 +12,13 @@ from queue import Empty
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 from uuid import uuid4
 
+from celery.signals import beat_init
 from kombu.transport import virtual
 from kombu.transport.virtual.base import queue_declare_ok_t
 
 from orbit.runtime.advice import as_typed
 from orbit.sdk.runner.current import reraising_interruption
-from receiver.celery.apps import find_sending_app
+from receiver.celery.apps import find_sending_app, uses_our_transport
 from receiver.celery.beat.names import conceal_names_in_log
 from receiver.celery.control.declared import Declared
 from receiver.celery.messages import first_sent
@@ -44,6 +45,15 @@ _CANNOT_PURGE: Final = "the outbox cannot purge a queue: use `orbit task cancel 
 
 pools.grow_on_demand()
 conceal_names_in_log()  # a scheduler connects before it logs its first run
+
+
+@beat_init.connect  # type: ignore[untyped-decorator]  # - Celery ships no types
+def _on_beat_init(sender: Any, **_: object) -> None:
+    """Under `celery --quiet`, this module is loaded too late for the signal. The first message then does the same."""
+    if uses_our_transport(sender.app):
+        from receiver.celery.beat import separate
+
+        separate.attach(sender.scheduler)
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
@@ -82,13 +92,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         queues = self._lookup(exchange, routing_key)
         if not queues:
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
-        first_sent_fields = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
-        for queue in sorted(queues):
-            writing.publish(celery, message | {"queue": queue, **first_sent_fields})
         if outages.is_in_beat():
             from receiver.celery.beat import separate
 
-            separate.warn_about_duplicate_entry()
+            if not separate.may_send():
+                return
+        first_sent_fields = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
+        for queue in sorted(queues):
+            writing.publish(celery, message | {"queue": queue, **first_sent_fields})
 
     def encode_body(self, body: str | bytes, _encoding: str | None = None) -> Any:
         """Keep a text as it is, without base64, so that an operator can read the payload."""

@@ -19,5 +19,5 @@ in_table        that mixin for Celery's default scheduler, whose state it keeps 
 in_django       that mixin for django-celery-beat, which keeps its state in its own table
 connections     the child's MySQL transactions
 status          reports the leader and its problems
-separate        lets a separate `celery beat` warn about an entry that a worker sends too
+separate        keeps a separate `celery beat` from sending the runs that a worker sends
 """

@@ -136,13 +136,8 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
 
         Celery calls this before its first decision, and whenever the entries have changed, as in `beat_init`.
         """
-        scope = self.turn.scope
-        with standalone_transaction() as writer:
-            stored_rows = entries.read_rows(writer, scope, self.keep_removed_s)
-        current_rows = list(self._load_rows(stored_rows))
-        with self._checking_lease(standalone_transaction()) as writer:
-            entries.replace_all(writer, scope, stored_rows, current_rows)
-            entries.delete_expired_rows(writer, scope, self.keep_removed_s)
+        while (current_rows := self._synchronise_rows()) is None:
+            pass
         for row in current_rows:
             if row.error and row.error != self._obstacles.get(row.entry_id):
                 _log.warning("scheduled task cannot run", entry=row.name, reason=row.error)
@@ -153,6 +148,19 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             if not any(self._obstacles.values()):
                 raise
             self._heap = sorted(map(self._make_heap_event, self.schedule.values()))
+
+    def _synchronise_rows(self) -> list[EntryRow] | None:
+        """Load and store the entries' rows. Return None if a separate `celery beat` has sent a run meanwhile."""
+        scope = self.turn.scope
+        with standalone_transaction() as writer:
+            stored_rows = entries.read_rows(writer, scope, self.keep_removed_s)
+        current_rows = list(self._load_rows(stored_rows))
+        with self._checking_lease(standalone_transaction()) as writer:
+            if entries.has_run_since(writer, scope, stored_rows, current_rows, self.keep_removed_s):
+                return None
+            entries.replace_all(writer, scope, stored_rows, current_rows)
+            entries.delete_expired_rows(writer, scope, self.keep_removed_s)
+        return current_rows
 
     def _make_heap_event(self, entry: Any) -> Any:
         is_due, pause_s = self.is_due(entry)

@@ -57,7 +57,9 @@ class BeatTableScheduler(CommittingScheduler):
         return row
 
     def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
-        known_rows = stored or _read_schedule_file(getattr(self, "schedule_filename", None))
+        known_rows = dict(stored)
+        if all(row.is_removed for row in stored.values()):  # at most a separate `celery beat` has written some
+            known_rows = _read_schedule_file(getattr(self, "schedule_filename", None)) | known_rows
         for entry in self.schedule.values():
             if (row := known_rows.get(entries.entry_id_of(entry.name))) is not None:
                 zone = entry.default_now().tzinfo

@@ -29,7 +29,7 @@ def refuse_revealing_names(celery: Any) -> None:
 
 
 def conceal_names_in_log() -> None:
-    """Filter the log of Celery's scheduler. A separate `celery beat` stores nothing of a name in our tables."""
+    """Filter the log of Celery's scheduler. A separate `celery beat` stores nothing of such a name in our tables."""
     logging.getLogger("celery.beat").addFilter(_conceal_names)
 
 
@@ -48,12 +48,12 @@ def _concealed(value: object) -> object:
         return value
     for celery in list(_get_active_apps()):
         for name, entry in celery.conf.beat_schedule.items() if celery.configured else ():
-            if str(name) in text and _may_be_revealing(celery, str(name), entry):
+            if str(name) in text and may_be_revealing(celery, str(name), entry):
                 value = text = text.replace(str(name), display_name(name))
     return value
 
 
-def _may_be_revealing(celery: Any, name: str, entry: Any) -> bool:
+def may_be_revealing(celery: Any, name: str, entry: Any) -> bool:
     try:
         return _is_revealing(celery, name, entry)
     except InvalidConfiguration:  # sending the task reports it, while an error in a filter would end the scheduler

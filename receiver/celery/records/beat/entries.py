@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 from datetime import UTC, datetime
+from itertools import starmap
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import pymysql
@@ -53,6 +54,19 @@ _WRITE: Final = (
     " VALUES (%(consumer_name)s, %(queue_id)s, %(entry_id)s, %(name)s, %(task)s, %(schedule)s, %(last_run_at)s,"
     " %(runs)s, %(error)s) AS new ON DUPLICATE KEY UPDATE name = new.name, task = new.task, schedule = new.schedule,"
     " last_run_at = new.last_run_at, runs = new.runs, error = new.error, removed_at = NULL"
+)
+_FIND_IN_ALL_QUEUES: Final = (
+    "SELECT queue_id, last_run_at, runs, removed_at IS NOT NULL FROM receiver_beat"
+    " WHERE consumer_name = %(consumer_name)s AND entry_id = %(entry_id)s AND task = %(task)s"
+)
+_IS_AS_SEEN: Final = "receiver_beat.runs = %(runs)s AND receiver_beat.task = new.task"
+_COUNT_SEPARATE_RUN: Final = (
+    "INSERT INTO receiver_beat (consumer_name, queue_id, entry_id, name, task, schedule, last_run_at, runs, removed_at)"
+    " VALUES (%(consumer_name)s, %(queue_id)s, %(entry_id)s, %(name)s, %(task)s, %(schedule)s, %(last_run_at)s,"
+    " %(runs)s + 1, UTC_TIMESTAMP(6)) AS new ON DUPLICATE KEY UPDATE"
+    f" last_run_at = IF({_IS_AS_SEEN}, new.last_run_at, receiver_beat.last_run_at),"
+    " removed_at = IF(receiver_beat.removed_at IS NULL, NULL, new.removed_at),"
+    f" runs = IF({_IS_AS_SEEN}, new.runs, receiver_beat.runs)"
 )
 _SET_ERROR: Final = f"UPDATE receiver_beat SET error = %(error)s WHERE {_ENTRY}"
 _MARK_REMOVED: Final = f"UPDATE receiver_beat SET removed_at = UTC_TIMESTAMP(6) WHERE {_ENTRY}"
@@ -147,8 +161,36 @@ def write_row(writer: BeatWriter, scope: Mapping[str, str], row: EntryRow) -> No
     writer.execute(_WRITE, {**scope, **row._asdict()})
 
 
+def find_in_all_queues(consumer_name: str, name: str, task: str) -> tuple[str, dict[str, Any]]:
+    """Return the query for an entry's rows, each with its queue, last run, count of runs, and whether it is removed."""
+    values = {"consumer_name": consumer_name, "entry_id": entry_id_of(name), "task": _fit_column(str(task))}
+    return _FIND_IN_ALL_QUEUES, values
+
+
+def count_separate_run(scope: Mapping[str, str], row: EntryRow, runs_before: int) -> CompanionWrite:
+    """Return the statement that stores a run of a separate `celery beat`, unless the entry's count has changed.
+
+    A new row is marked as removed, because no worker is known to have the entry.
+    """
+    return _COUNT_SEPARATE_RUN, {**scope, **row._asdict(), "runs": runs_before}
+
+
 def set_error(writer: BeatWriter, scope: Mapping[str, str], name: str, error: str | None) -> None:
     writer.execute(_SET_ERROR, {**scope, "entry_id": entry_id_of(name), "error": error})
+
+
+def has_run_since(
+    writer: BeatWriter,
+    scope: Mapping[str, str],
+    stored: Mapping[str, EntryRow],
+    current: Iterable[EntryRow],
+    keep_removed_s: int,
+) -> bool:
+    """Lock the rows, and return whether a separate `celery beat` has run a `current` entry since `stored` was read."""
+    rows = writer.execute(f"{_READ_ROWS} FOR UPDATE", {**scope, "remember_s": keep_removed_s})
+    before = {entry_id: row.runs for entry_id, row in stored.items()}
+    now = {row.entry_id: row.runs for row in starmap(EntryRow, rows)}
+    return any(now.get(row.entry_id) != before.get(row.entry_id) for row in current)
 
 
 def replace_all(

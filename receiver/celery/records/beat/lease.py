@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 LEASE_NAME: Final = "beat"
 LEASE_S: Final = 15
 
-_SELECT: Final = "SELECT value, updated_at, UTC_TIMESTAMP(6) FROM receiver_state"
-_READ_LEASE: Final = sql(f"{_SELECT} WHERE $scope AND name = $name AND value <> ''")
+_FROM_STATE: Final = "value, updated_at, UTC_TIMESTAMP(6) FROM receiver_state"
+_READ_LEASE: Final = sql(f"SELECT {_FROM_STATE} WHERE $scope AND name = $name AND value <> ''")
 READ_LEASES_OF_ALL_QUEUES: Final = (
-    f"{_SELECT} WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
+    f"SELECT queue_id, {_FROM_STATE} WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
 )
 _READ_TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
 _LOCK: Final = (

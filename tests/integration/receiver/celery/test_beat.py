@@ -1,9 +1,10 @@
 """`receiver work --beat` with Celery's default scheduler, without Django, and with a separate Orbit."""
 
 import os
+import re
 import signal
 from asyncio import to_thread
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 
 import pytest
@@ -188,17 +189,41 @@ async def test_the_first_turn_goes_on_from_the_file_of_celery_beat(team, tmp_pat
         assert await team.runs("hourly") == 1
 
 
-@pytest.mark.long
-async def test_a_separate_beat_only_warns_of_an_entry_that_a_worker_sends_too(team, tmp_path):
-    command = ("-A", MODULE, "beat", "--schedule", str(tmp_path / "schedule"))
-    variables = team.variables | {"BEAT_JOBS_ENTRIES": "apart secret seldom"}
-    async with team.worker("often seldom", "-n", "first@host") as worker:
-        await team.goes_on()
-        async with ReceiverProcess(*command, variables=variables, module="celery") as separate:
-            await eventually(lambda: to_thread(str, separate.noise), lambda said: "first@host runs a scheduler" in said)
-    (warning,) = [line for line in separate.noise if "runs a scheduler" in line]
-    assert "seldom" in warning
-    assert "runs a scheduler" not in str(worker.log)
+@pytest.mark.parametrize("first", [pytest.param("worker", marks=pytest.mark.long), "beat"])
+async def test_a_separate_beat_and_a_worker_send_each_run_once(team, tmp_path, first):
+    def beat():
+        command = ("-A", MODULE, "--quiet", "beat", "--schedule", str(tmp_path / "schedule"))
+        variables = team.variables | {"BEAT_JOBS_ENTRIES": "on-the-second apart"}
+        return ReceiverProcess(*command, variables=variables, module="celery")
+
+    async def goes_on(runs, handler="jobs.hourly"):
+        before = len(await sent_at(team, handler))
+        await eventually(lambda: sent_at(team, handler), lambda times: len(times) >= before + runs)
+
+    async with AsyncExitStack() as stack:
+        if first == "beat":
+            await stack.enter_async_context(beat())
+            await goes_on(2)
+        async with team.worker("on-the-second") as worker:
+            await worker.logged(IN_CHARGE)
+            if first == "worker":
+                await goes_on(1)
+                await stack.enter_async_context(beat())
+            await goes_on(1, "jobs.apart")  # only the separate beat has this entry
+            await goes_on(4)
+            await stop(worker)
+        await goes_on(2)
+        async with team.worker("on-the-second") as worker:
+            await worker.logged(IN_CHARGE)
+            await goes_on(3)
+    seconds = [second for (second,) in await sent_at(team, "jobs.hourly")]
+    assert len(seconds) == len(set(seconds))
+
+
+async def sent_at(team, handler):
+    """Return when the schedulers found the runs due, which `on-the-second` passes as its argument."""
+    rows = await team.sql(f"SELECT * FROM receiver_outbox WHERE handler = '{handler}'")
+    return [re.findall(r"due at (\d+)", str(row))[:1] for row in rows]
 
 
 @pytest.mark.long

@@ -92,6 +92,28 @@ async def test_changes_are_followed_and_a_new_turn_neither_repeats_nor_puts_off_
     assert not any(map(GAVE_UP, first.log + second.log))
 
 
+async def test_a_separate_beat_leaves_the_shared_table_to_a_worker_and_takes_over_after_it(team):
+    async def sent(handler):
+        return len(await team.sql(f"SELECT 1 FROM receiver_outbox WHERE handler = '{handler}'"))
+
+    async def beat_goes_on():
+        before = await sent("note")
+        await eventually(lambda: sent("note"), lambda count: count > before + 1, within_s=60)
+
+    team.site.let_go()
+    async with team.site.process("-A", f"{PACKAGE}.tasks", "beat", module="celery"):
+        await beat_goes_on()
+        async with team.worker() as worker:
+            await eventually(team.entries)
+            await team.site.run(ADD_ENTRIES)
+            await eventually(lambda: sent("slow"))
+            await team.goes_on()
+            await stop(worker)
+        await beat_goes_on()
+        await beat_goes_on()
+    assert await sent("slow") == 1
+
+
 async def test_a_run_of_a_subclass_commits_once_through_a_kill_a_lost_answer_and_a_freeze(team):
     scheduler = ("--scheduler", f"{PACKAGE}.schedulers:Eager")
     async with team.worker(*scheduler) as first:

@@ -8,7 +8,7 @@ import time
 from ast import literal_eval
 
 from celery import Celery, beat, chord, signals
-from celery.schedules import crontab
+from celery.schedules import crontab, schedule
 
 from tests.support.receiver.celery_apps.beat_faults import happens
 
@@ -31,8 +31,23 @@ def apart():
 
 
 @app.task(name="jobs.hourly")
-def hourly():
+def hourly(*_):
     pass
+
+
+class OnTheSecond(schedule):
+    """Like a crontab, it is due at the same moments for every scheduler."""
+
+    second = 0
+
+    def is_due(self, last_run_at):
+        now = time.time()
+        OnTheSecond.second = int(now)
+        return int(now) > last_run_at.timestamp(), 1 - now % 1
+
+
+def due_at():
+    return f"due at {OnTheSecond.second}"
 
 
 APRIL_31 = crontab(month_of_year=4)
@@ -41,7 +56,7 @@ APRIL_31.day_of_month = {31}  # since 5.7, Celery's constructor refuses this dat
 ENTRIES = {
     "often": {"task": "jobs.often", "schedule": EVERY_S},
     "apart": {"task": "jobs.apart", "schedule": EVERY_S},
-    "seldom": {"task": "jobs.hourly", "schedule": 10 * EVERY_S},
+    "on-the-second": {"task": "jobs.hourly", "schedule": OnTheSecond(1), "args": [beat.BeatLazyFunc(due_at)]},
     "hourly": {"task": "jobs.hourly", "schedule": 3600},
     "secret": {"task": "jobs.often", "schedule": EVERY_S, "args": [SECRET]},
     "april-31": {"task": "jobs.hourly", "schedule": APRIL_31},
