@@ -10,7 +10,7 @@ from orbit.mysql.connection.session import COLLATION, for_server
 from orbit.protocol.embedded import FENCE_TABLE
 from receiver.core.command.check import Check, CheckState
 from receiver.core.records.migrate import conversion_ddl
-from receiver.core.records.schema import include_name, include_name_embedded, metadata
+from receiver.core.records.schema import is_our_table, metadata
 from receiver.core.setup.install import read_table_names
 
 if TYPE_CHECKING:
@@ -24,8 +24,7 @@ _ORBIT_COLLATIONS: Final = frozenset({None, COLLATION, "ascii_bin"})
 async def check_collations(transaction: Transaction) -> list[Check]:
     """Return one check with the statements for all converted tables, or none. Raises StatementFailed."""
     names = await read_table_names(transaction)
-    is_application_table = include_name_embedded if FENCE_TABLE in names else include_name
-    ours = [name for name in names if not is_application_table(name, "table")]
+    ours = [name for name in names if is_our_table(name, is_embedded=FENCE_TABLE in names)]
     shapes = await read_tables(transaction, ours) if ours else {}
     if not (converted := sorted(name for name, shape in shapes.items() if _is_converted(name, shape))):
         return []

@@ -19,6 +19,7 @@ from sqlalchemy import Column, Index, MetaData, String, Table, text
 from sqlalchemy.dialects.mysql import BIGINT, DATETIME, INTEGER, MEDIUMTEXT, TEXT, TINYINT
 
 from orbit.mysql.checks.tables import TableShape, expected_shape
+from orbit.protocol import embedded
 
 CONSUMER_NAME_LENGTH: Final = 64
 
@@ -367,6 +368,11 @@ ORBIT_TABLES: Final = frozenset(
 
 An application's database may well have some of the names.
 """
+
+
+def is_our_table(name: str, *, is_embedded: bool) -> bool:
+    """Whether a table of the application's database is the receiver's or an embedded Orbit's."""
+    return name in metadata.tables or (is_embedded and name in embedded.TABLES)
 
 
 def include_name(name: str | None, type_: str, _parent_names: object = None, /) -> bool:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from receiver.core.handler.effects import written_table
 from receiver.core.handler.guard import NotAllowed, StatementGuard
-from receiver.core.records.schema import include_name, include_name_embedded, receiver_bodies, receiver_outbox
+from receiver.core.records.schema import is_our_table, receiver_bodies, receiver_outbox
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -27,7 +27,7 @@ def find_objection(tables: Sequence[UserTable], *, is_embedded: bool) -> str | N
     """Return why these tables cannot be rebuilt together, and the way out, or None."""
     names = [table.name for table in tables]
     for name in names:
-        if not (include_name_embedded if is_embedded else include_name)(name, "table"):
+        if is_our_table(name, is_embedded=is_embedded):
             return f"{name} belongs to the receiver or to Orbit; name a table that your handler fills"
     return next((objection for table in tables for objection in _objections_to(table, names)), None)
 

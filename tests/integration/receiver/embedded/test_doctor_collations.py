@@ -49,11 +49,13 @@ async def test_one_converted_table_prevents_the_start(receiver, table):
 
 @pytest.mark.long
 async def test_an_embedded_orbit_tells_keys_apart_again(embedded):  # noqa: F811
+    await embedded.sql("CREATE TABLE orbit_of_the_moon (name VARCHAR(9) PRIMARY KEY)")
     await convert(embedded)
     async with ReceiverProcess("doctor", "--json", variables=embedded.variables) as doctor:
         _, output = await doctor.ended(within_s=120)
     (check,) = [check for check in map(json.loads, output.splitlines()) if check["check"] == "collation"]
+    assert "orbit_of_the_moon" not in check["advice"]
     await follow(embedded, check["advice"])
     await embedded.commit(*(jobs.charge.statement(jobs.Charge(100), key=key) for key in ("a", "A")))
     async with embedded.working():
-        await eventually(embedded.notes, lambda notes: len(notes) == 2)
+        await eventually(embedded.notes, lambda notes: {key for key, _ in notes} >= {"a", "A"})
