@@ -28,7 +28,8 @@ def prune_keys(older_than: timedelta | None, key: str | None, *, dry_run: bool) 
     count = run_or_exit(_forget(read_settings(load_settings), older_than, key, dry_run=dry_run))
     write_lines(f"{'would_remove' if dry_run else 'removed'}_keys={count}")
     if key is not None and not count:
-        fail("no removed task of this queue and application has that key; see: receiver show KEY", EXIT_FAILURE)
+        message = "no removed task of this queue and application has that key; see: receiver show task --key KEY"
+        fail(message, EXIT_FAILURE)
 
 
 async def _forget(settings: Settings, older_than: timedelta | None, key: str | None, *, dry_run: bool) -> int:
