@@ -58,7 +58,9 @@ async def retry_results(
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     states = await quarantine.read_states(delivery_ids)
     discarded = _entry_ids_in(QuarantineState.DISCARDED, states)
-    failed = [delivery for delivery in deliveries if _has_failed(delivery) and delivery.delivery_id not in discarded]
+    # A result that a closing has only missed belongs to the gap, which a replay fetches.
+    tried = [delivery for delivery in deliveries if delivery.cause or not delivery.missed]
+    failed = [delivery for delivery in tried if _has_failed(delivery) and delivery.delivery_id not in discarded]
     counting_down = {delivery.delivery_id for delivery in deliveries if _is_counting_down(delivery)} - discarded
 
     expired = {delivery.delivery_id: delivery for delivery in failed if delivery.state is DeliveryState.EXPIRED}

@@ -35,6 +35,14 @@ async def test_a_retry_of_a_waiting_result_is_requested(history):
     assert (await press(retry_results, history, delivery_id)).is_retry_requested
 
 
+async def test_a_retry_makes_no_failure_of_a_result_that_a_closing_has_missed(history):
+    delivery = await history.delivery_of(await history.result("PENDING"))
+    await history.client.close_subscription(history.subscription_id)
+    quarantine = Quarantine(history.lanes, **history.scope)
+    assert not await retry_results(history.client, history.subscription_id, quarantine, [delivery["delivery_id"]])
+    assert await quarantine.list_entries() == []
+
+
 async def test_a_discard_reaches_both_sides(history):
     event, delivery_id = await failed_in_orbit(history, "EXPIRED")
     entry = await press(discard_results, history, delivery_id)
