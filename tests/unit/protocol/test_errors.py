@@ -12,7 +12,7 @@ from orbit.protocol.session.frame import parse_code
 
 def test_every_code_has_one_status() -> None:
     assert set(HTTP_STATUS) == set(ErrorCode)
-    refused = {400, 401, 403, 404, 405, 408, 409, 413, 414, 415, 426, 429, 431}
+    refused = {400, 401, 403, 404, 405, 408, 409, 410, 413, 414, 415, 426, 429, 431}
     assert {int(code) for code in HTTP_STATUS.values()} == refused | {500, 503}
 
 

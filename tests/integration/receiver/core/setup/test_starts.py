@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 from structlog.testing import capture_logs
 
+from orbit.sdk import OrbitClient
 from receiver import BindingRefused, Receiver
 from receiver.core.inbox import health
+from receiver.core.settings import load_consume_settings
 from receiver.core.setup.connections import warn_of_limit
-from receiver.core.setup.senders import read_other_senders
+from receiver.core.setup.senders import Senders
 from receiver.core.setup.startup import DatabaseRefused, check_handler_tables
 from receiver.core.setup.subscribe import with_subscription
 from tests.support.database import admin
@@ -61,13 +63,14 @@ async def test_a_second_application_leaves_the_outbox_to_the_first(history, node
     async with Api(node.base_url, other) as api:
         given = {"credentials": other, "dsn": history.receiver.dsns.run, "subscription_id": await subscribe(api)}
     variables = receiver_variables(tmp_path, url=node.base_url, **given) | {"RECEIVER_NAME": "second"}
-    second = replace(history.settings, consumer_name="second")
 
     await start(variables)
-    assert await read_other_senders(history.lanes, history.settings) == []
-    assert await read_other_senders(history.lanes, second) == [history.settings.consumer_name]
-    assert (await history.run("bind", **variables)).code == 0
-    assert await read_other_senders(history.lanes, second) == []
+    async with OrbitClient.from_environment(variables) as client:
+        first = Senders(history.client, history.lanes, history.settings)
+        second = Senders(client, history.lanes, load_consume_settings(variables))
+        assert (await first.find_others(), await second.find_others()) == ([], [history.settings.consumer_name])
+        assert (await history.run("bind --take-outbox", **variables)).code == 0
+        assert (await first.find_others(), await second.find_others()) == (["second"], [])
 
 
 async def warnings_for_a_handler(receiver, **options):
