@@ -74,10 +74,7 @@ class Dependencies:
         return named_keys
 
     async def find_blocking_failures(self, most: int) -> list[str]:
-        """Return up to `most` keys of failed tasks that keep another task from starting.
-
-        Those that have blocked a task for the longest time come first, because Orbit would delete them first.
-        """
+        """Return up to `most` keys of failed tasks that keep another task from starting."""
         keys: dict[str, None] = {}  # an ordered set
         fetch = partial(self._rows.fetch, holds.HELD_BY_FAILURE, most=most)
         # If a join's id is used again, its counter `run` goes up, and only the members of that run count.

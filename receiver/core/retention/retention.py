@@ -83,7 +83,6 @@ class RetentionJob:
         self._rows = RowReader(lanes, settings.scope, state.CALL_TIMEOUT_S)
         self._loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         self._next_thorough_pass_at = 0.0
-        self._kept_all_failures = True
         self._may_delete_exceptions = True
         self._held_by: Sequence[str] = ()
         self._has_overdue_result = False
@@ -177,17 +176,19 @@ class RetentionJob:
     async def _keys_to_keep(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of the tasks that Orbit must not delete, however old they are.
 
-        Those of `_keys_in_doubt` come first, because deleting them could make a task run twice. A request takes at most
-        KEEP_MAX keys. The remaining room is for the failed tasks that block other tasks, so that an operator can still
-        retry them.
+        These are the keys of `_keys_in_doubt`, and those of the failed tasks that block other tasks, so that an
+        operator can still retry them. A request takes at most KEEP_MAX keys, and nothing may be deleted if there are
+        more. Sparing all failed tasks would not do, because a cancelled one blocks too, and counts as finished.
         """
         in_doubt = await self._keys_in_doubt(cutoffs)
         room = KEEP_MAX - len(in_doubt)
         blocking = await Dependencies(self.lanes, self._queue_id).find_blocking_failures(room + 1)
-        if len(blocking) > room and self._kept_all_failures:
-            _log.warning("not all failed tasks are kept for the tasks that wait for them", kept=room)
-        self._kept_all_failures = len(blocking) <= room
-        return (*in_doubt, *blocking[:room])
+        if len(blocking) > room:
+            raise RepairRefused(
+                f"more than {room} failed tasks must be kept for the tasks that wait for them: retry them, or discard"
+                " the held tasks; run: receiver status"
+            )
+        return (*in_doubt, *blocking)
 
     async def _keys_in_doubt(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of old rows that wait in the outbox.

@@ -7,6 +7,7 @@ import pytest
 from celery import chord
 
 from orbit.mysql.lane import Lane
+from receiver.core.repair import RepairRefused
 from receiver.core.retention import retention
 from receiver.core.retention.dependencies import Dependencies
 from receiver.flows.retention import joins
@@ -108,16 +109,20 @@ async def test_keys_count_before_a_receiver_has_made_their_join(shop, receiver):
         }
 
 
-@pytest.mark.long
-async def test_more_failures_than_orbit_can_keep_do_not_stop_the_retention(site, monkeypatch):
+async def test_retention_waits_while_more_failures_hold_tasks_than_orbit_can_keep(site, monkeypatch):
     monkeypatch.setattr(retention, "KEEP_MAX", 1)
     await site.run(first="fail", second="fail", other="ok")
     for count, key in enumerate(("first", "second"), start=1):
-        await site.shop.commit(jobs.moody.statement(["ok"], after=[key]))
+        await site.shop.commit(jobs.moody.statement(["ok"], key=f"after-{key}", after=[key]))
         await until_joins(site, *["held"] * count)
+    with pytest.raises(RepairRefused):
+        await site.remove(NOTHING)
+    assert (await site.keys())["orbit"] == {"first", "second", "other"}
+
+    await site.retry(await site.task_id("second"), "ok")
+    await until_ended(site, "after-second")
     await site.remove(NOTHING)
-    keys = await site.keys()
-    assert (keys["orbit"], keys["views"]) == ({"first"}, {"first", "second"})
+    assert (await site.keys())["orbit"] == {"first"}
 
 
 @pytest.mark.long
