@@ -15,7 +15,6 @@ from sqlalchemy.util import greenlet_spawn
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.core.handler.current import CURRENT_CALL
-from receiver.core.handler.guard import NotAllowed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -31,6 +30,7 @@ IN_DOUBT_TIMEOUT_S: Final = 1.0
 Our callback for Django can then block in its thread until the MySQL session of that COMMIT can no longer commit. The
 receiver should try the transaction again without waiting that long.
 """
+_THREAD_RETRY_S: Final = 0.1
 
 _log: Final = get_logger("receiver.handler.ending")  # users' filters know this name
 
@@ -46,16 +46,24 @@ async def run_outcome_callbacks(calls: Sequence[CallScope], outcome: Transaction
             # The callbacks call `commit()` to let the libraries' listeners run, so the connection must now accept it.
             call.dbapi.is_reporting_outcome = True
             for callback, in_thread in call.outcome_callbacks:
-                await _run_callback(
+                await _run_when_possible(
                     call, partial(_call_and_log_errors, callback, outcome), outcome, in_thread=in_thread
                 )
             calls_left -= 1
-    # Either means that no thread could be started for a callback: our limit or the system's is reached.
-    except (NotAllowed, RuntimeError) as no_thread:
-        _log.error("on_commit callbacks not run", reason=str(no_thread), calls=calls_left)
     except asyncio.CancelledError:
         _log.error("on_commit callbacks not run", reason="the receiver is stopping", calls=calls_left)
         raise
+
+
+async def _run_when_possible(
+    call: CallScope, callback: Callable[[], None], outcome: TransactionOutcome, *, in_thread: bool
+) -> None:
+    """Wait for as long as the system allows no further thread. Nothing would repeat a callback that is skipped."""
+    while True:
+        try:
+            return await _run_callback(call, callback, outcome, in_thread=in_thread)
+        except RuntimeError:  # the callback has not begun, because it raises none of its own errors
+            await asyncio.sleep(_THREAD_RETRY_S)
 
 
 async def _run_callback(
@@ -71,7 +79,8 @@ async def _run_callback(
                 # queue the callback behind it, and do not wait.
                 call.thread.add(partial(context.run, callback))
             else:
-                await call.thread.run(partial(context.run, callback))
+                # The limit refuses new calls, so only the callbacks of those that were under way can exceed it.
+                await call.thread.run(partial(context.run, callback), may_exceed_limit=True)
     except TimeoutError:
         if outcome.committed is not None:
             _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_TIMEOUT_S:.0f} s")

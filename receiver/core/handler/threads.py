@@ -60,13 +60,14 @@ class HandlerThread(Executor):
     def is_busy(self) -> bool:
         return bool(self._jobs)
 
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run(self, function: Callable[[], T], *, may_exceed_limit: bool = False) -> T:
         """Call a function in the thread, in a copy of the caller's context.
 
-        If the caller is cancelled, as by a timeout, the function keeps running. Raises NotAllowed at `MAX_THREADS`.
+        If the caller is cancelled, as by a timeout, the function keeps running. Raises NotAllowed at `MAX_THREADS`,
+        unless `may_exceed_limit`, and RuntimeError if the system allows no more threads.
         """
         if self.is_busy:
-            return await self._spare_thread().run(function)
+            return await self._spare_thread().run(function, may_exceed_limit=may_exceed_limit)
         loop = asyncio.get_running_loop()
         outcome_future: asyncio.Future[tuple[T, BaseException | None]] = loop.create_future()
 
@@ -76,11 +77,13 @@ class HandlerThread(Executor):
 
         def on_done(*outcome: Any) -> None:
             self._in_function = False
-            _thread_slots.release()
+            if has_slot:
+                _thread_slots.release()
             with suppress(RuntimeError):  # the event loop is closed
                 loop.call_soon_threadsafe(set_outcome, outcome)
 
-        if not _thread_slots.acquire(blocking=False):
+        has_slot = _thread_slots.acquire(blocking=False)
+        if not (has_slot or may_exceed_limit):
             raise NotAllowed(
                 f"{MAX_THREADS} earlier calls have never returned: give them a timeout, and restart the receiver"
             )

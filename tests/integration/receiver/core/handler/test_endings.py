@@ -71,15 +71,37 @@ async def test_callbacks_that_a_stop_interrupts_are_logged(lane, hanging):
     assert reasons(lines, "on_commit callbacks not run") == ["the receiver is stopping"]
 
 
-async def test_callbacks_without_a_free_thread_are_logged(lane, monkeypatch):
+async def test_callbacks_run_although_hung_calls_have_used_up_the_threads(lane, monkeypatch):
+    ran = []
+
     def handler(tx, _):
-        event.listen(tx.connection, "commit", lambda _: None)
+        event.listen(tx.connection, "commit", ran.append)
         (used_up := threading.Semaphore(0)).release = lambda: None
         monkeypatch.setattr(threads, "_thread_slots", used_up)
 
-    with capture_logs() as lines:
-        assert (await apply(lane, handler)).applied
-    assert len(reasons(lines, "on_commit callbacks not run")) == 1
+    assert (await apply(lane, handler)).applied
+    assert len(ran) == 1
+
+
+async def test_callbacks_wait_until_the_system_allows_a_thread(lane, monkeypatch):
+    ran, refusals, start = [], [], threading.Thread.start
+
+    def start_at_the_third_try(thread):
+        if thread.name == threads.THREAD_NAME and len(refusals) < 2:
+            refusals.append(thread)
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    def handler(tx, _):
+        async def listen_afterwards(connection, own_thread):
+            await until(lambda: not own_thread.is_alive())
+            event.listen(connection, "commit", ran.append)
+            monkeypatch.setattr(threading.Thread, "start", start_at_the_third_try)
+
+        return listen_afterwards(tx.connection, threading.current_thread())
+
+    assert (await apply(lane, handler)).applied
+    assert (len(refusals), len(ran)) == (2, 1)
 
 
 @pytest.mark.usefixtures("lane")
