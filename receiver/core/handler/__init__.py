@@ -17,6 +17,7 @@ ending             tells SQLAlchemy and Django whether the transaction has commi
 awaits             detects forgotten awaits
 lock_advice        explains the error of `with transaction.lock(...)`
 watch              detects writes through other connections
+lasting_tables     refuses writes to tables that no rollback covers
 after_import       lets `watch` hook into Django as soon as that is imported
 unwritten          detects changes that are left in the application's own sessions
 factories          detects that those sessions have rules which `transaction.session` lacks

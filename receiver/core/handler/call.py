@@ -31,7 +31,7 @@ from sqlalchemy.orm import Session
 
 from orbit import tracing
 from orbit.mysql.connection.driver import errno_of
-from orbit.mysql.errors import DENIED, StatementFailed
+from orbit.mysql.errors import DENIED, Kind, StatementFailed
 from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
 from orbit.protocol.receipts import RERUN_LABEL
@@ -48,6 +48,7 @@ from receiver.core.handler.ending import run_outcome_callbacks
 from receiver.core.handler.function import UserFunction, why_not_a_handler
 from receiver.core.handler.guard import Advice, NotAllowed
 from receiver.core.handler.habits import Habits, case_of
+from receiver.core.handler.lasting_tables import LastingWriteCheck, known_lasting_tables
 from receiver.core.handler.mistakes import Mistakes
 from receiver.core.handler.origin import ORIGIN, NotDerivable, Origin
 from receiver.core.handler.pipeline import Pipeline, pipeline_of
@@ -58,6 +59,7 @@ from receiver.core.handler.transaction import OnResult, Transaction
 from receiver.core.handler.turn import Turn
 from receiver.core.handler.unwritten import OwnSessions, install_session_hooks
 from receiver.core.handler.watch import find_user_line, install_hooks, report_late_write
+from receiver.core.inbox.blameless import REGROUPED
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.records.outbox.advice import outbox_advice
 from receiver.features import as_handler
@@ -185,6 +187,7 @@ class Handler:
         install_session_hooks()
         to_failure = partial(_failure_of_call, function, events[0], encryption)
         pipeline, owner = await pipeline_of(transaction), Owner(events, to_failure)
+        lasting_writes = await self._lasting_write_check(transaction)
         moved: dict[UserFunction, Exception | None] = {}
         while True:
             turn = Turn(pipeline, self._habits, events, is_exempt=function.is_task)
@@ -197,11 +200,14 @@ class Handler:
             call.dbapi.on_late = partial(report_late_write, call, function)
             call.dbapi.find_line = partial(find_user_line, call)
             call.dbapi.undoable, call.dbapi.restrict = undoable, self._restrict
+            call.dbapi.lasting_writes = lasting_writes
             raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break
             await call.dbapi.undo()
             moved[call.misplaced.function] = call.misplaced.awaitable_error
+        if lasting_writes is not None and await lasting_writes.was_outdated(transaction):
+            raise transaction.doom(StatementFailed(None, Kind.RETRY, REGROUPED))  # repeats the call without blame
         _raise_if_failed(pipeline, owner, raised, recorded_failure)
         if call.outcome_callbacks:
             turn.leave_batch()
@@ -211,6 +217,11 @@ class Handler:
         await call.dbapi.clean_up()
         if pipeline.is_full:
             await pipeline.flush()
+
+    async def _lasting_write_check(self, transaction: mysql.Transaction) -> LastingWriteCheck | None:
+        if self._mistakes.accept_outside_writes:
+            return None
+        return LastingWriteCheck(await known_lasting_tables(transaction))
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
         """Let an App write the rows that follow from these results, such as the next steps of a chain.

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from orbit.mysql.connection.driver import Result
+    from receiver.core.handler.lasting_tables import LastingWriteCheck
     from receiver.core.handler.pipeline import Pipeline
     from receiver.core.handler.turn import Turn
 
@@ -70,6 +71,7 @@ class GuardedConnection(PoolProxiedConnection):
     - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
     - `on_late` is called for each statement that comes after `end`, to report that mistake of the handler.
     - `restrict` gets the `code` of each statement, and can raise NotAllowed for more than the guard does.
+    - `lasting_writes` refuses writes that no rollback undoes. It is None if they are allowed.
     - `find_line` returns the user's line that is sending a statement.
     - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
     - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated.
@@ -84,6 +86,7 @@ class GuardedConnection(PoolProxiedConnection):
         self._turn = turn
         self.find_line: Callable[[], str] = str
         self.restrict: Callable[[str], None] | None = None
+        self.lasting_writes: LastingWriteCheck | None = None
         self.application = application = pipeline.application
         self.guard = StatementGuard(application.sql_mode)
         self.loop = asyncio.get_running_loop()
@@ -276,6 +279,8 @@ class GuardedConnection(PoolProxiedConnection):
                     statement.effect = effects.effect_of(code)
                     if self.restrict is not None:
                         self.restrict(code)
+                    if self.lasting_writes is not None:
+                        self.lasting_writes.check(statement.sql, code, self.guard)
                 statement.turn = turn
                 turn.before(statement.effect)
         return savepoints

@@ -105,7 +105,11 @@ class StatementGuard:
 
     def code_of(self, sql: str) -> str:
         """Raises NotAllowed."""
-        return self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).upper().strip().rstrip("; \t\r\n")
+        return self.mask(sql).upper()
+
+    def mask(self, sql: str) -> str:
+        """Return `code` in the statement's own case. Raises NotAllowed."""
+        return self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).strip().rstrip("; \t\r\n")
 
     def check(self, sql: str, code: str, inside: Collection[Savepoint] = ()) -> Savepoint | None:
         """Raise NotAllowed unless `sql` is one statement that can neither end the transaction nor affect other events.

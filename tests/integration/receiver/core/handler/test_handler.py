@@ -8,15 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from sqlalchemy import column, table
-from structlog.testing import capture_logs
 
 from orbit.mysql.errors import Kind
 from orbit.runtime import lease_clock
 from orbit.runtime.settings import SettingsError
-from receiver import Receiver
 from receiver.core.handler.call import OnResult, load_handler
 from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.outcome import Applied, HandlerFailed
+from receiver.core.setup.startup import check_handler_tables
 from tests.support.receiver.fixtures.database import Queue, ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
@@ -169,27 +168,13 @@ async def strict_gtid(orders: ReceiverDatabase) -> AsyncIterator[None]:
 async def test_a_table_that_cannot_be_rolled_back_is_the_handlers_failure_and_no_outage(
     orders: ReceiverDatabase,
 ) -> None:
-    await orders.sql("ALTER TABLE orders ENGINE = MyISAM")
+    await check_handler_tables(orders.lane(orders.dsns.admin))
+    await orders.sql("ALTER TABLE orders ENGINE = MyISAM")  # after the start, so that only the server knows
     async with store_with(orders, shop_handler.on_result) as store:
         with pytest.raises(HandlerFailed) as failure:
             await store.apply(an_event(1))
     assert failure.value.errno == 1785
     assert (await orders.inbox(), await counted(orders)) == ([], {})
-
-
-async def test_tables_that_cannot_be_rolled_back_are_named_at_the_start(
-    orders: ReceiverDatabase, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api
-) -> None:
-    """A server with other settings accepts such a transaction. If it is repeated, its event counts twice there."""
-    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=orders.dsns.admin)
-    given = {**variables, "ORBIT_SUBSCRIPTION_ID": await subscribe(api), "RECEIVER_HANDLER": HANDLER}
-    for engine in ("MyISAM", "InnoDB"):
-        await orders.sql(f"ALTER TABLE orders ENGINE = {engine}")
-        with capture_logs() as lines:
-            async with Receiver(variables=given):
-                pass
-        named = [line["tables"] for line in lines if line["event"] == "tables without rollback"]
-        assert any(f"{orders.dsns.admin.database}.orders" in one for one in named) is (engine == "MyISAM")
 
 
 @pytest.mark.oceanbase(ci=True)

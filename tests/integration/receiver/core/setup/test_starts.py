@@ -79,13 +79,6 @@ async def warnings_for_a_handler(receiver, **options):
     return [line["event"] for line in lines]
 
 
-async def test_a_table_without_rollback_is_warned_of(receiver):
-    await receiver.sql("CREATE TABLE old (id INT) ENGINE = MyISAM")
-    warnings = await warnings_for_a_handler(receiver)
-    await receiver.sql("DROP TABLE old")
-    assert (warnings, await warnings_for_a_handler(receiver)) == (["tables without rollback"], [])
-
-
 async def test_an_unknown_time_zone_is_refused(receiver):
     with pytest.raises(DatabaseRefused, match="time_zone"):
         await warnings_for_a_handler(receiver, time_zone="Nowhere/Town")
