@@ -118,14 +118,13 @@ def once(
     update_wrapper(wrapper, function, updated=("__dict__",) if inspect.isfunction(function) else ())
     # Celery reads `__signature__` to check a task's arguments, and to decide which arguments an errback gets. It must
     # not see the parameter `session`, which `once` fills in, and which `source.signature` therefore lacks. Otherwise,
-    # only a wrapper without a key needs a signature, because one with a key is a step, and never a task's function.
+    # only a wrapper without a key gets one, because a task can make thousands with a key, and a signature is slow.
     if source is not None and source.signature is not None:
         vars(wrapper)["__signature__"] = source.signature
     elif not step_key:
         with suppress(ValueError):
             vars(wrapper)["__signature__"] = inspect.signature(function)
-    if not step_key:
-        vars(wrapper)[MARKER_ATTRIBUTE] = wrapper
+    vars(wrapper)[MARKER_ATTRIBUTE] = wrapper
     note_wrapped(function, step_key)
     return wrapper
 

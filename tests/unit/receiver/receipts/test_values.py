@@ -68,3 +68,7 @@ def test_a_task_with_another_decorator_around_once_is_not_safe_to_repeat():
     whole = once(lambda: None)
     assert is_wholly_once(whole)
     assert not is_wholly_once(wraps(whole)(lambda: print(whole())))
+
+
+def test_a_whole_task_with_a_key_is_safe_to_repeat():
+    assert is_wholly_once(once(lambda: None, key="credit"))
