@@ -55,8 +55,8 @@ INBOX_ONLY: Final = Check(CheckState.WARNING, "server and tables", INBOX_ONLY_EF
 _COMMIT_UNTESTED_WITHOUT_EVENT: Final = Check(
     CheckState.WARNING,
     "COMMIT",
-    detail="not tested, because no event is stored yet, or other sessions have locked all",
-    advice="nothing for a new receiver; otherwise, look for sessions whose COMMIT hangs",
+    detail="not tested, because the inbox has no event, or other sessions have locked all",
+    advice="nothing if the receiver is new or its events were pruned; otherwise, look for sessions whose COMMIT hangs",
 )
 _COMMIT_UNTESTED_WITHOUT_SETTINGS: Final = Check(
     CheckState.WARNING,
@@ -93,7 +93,8 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
             else:
                 yield commit_untested if skipped else Check(CheckState.OK, name)
         has_handler = settings is not None and settings.handler is not None
-        embedded = settings is not None and settings.embedded
+        # Wrong settings do not say whether Orbit is embedded, and an embedded one needs its privileges.
+        embedded = settings is None or settings.embedded
         for result in await _check_tables(lane, has_handler=has_handler, embedded=embedded):
             yield result
         async for result in _check_further_tables(lane, settings, subscribed=subscribed):
