@@ -27,10 +27,7 @@ EXPLAINED_IN = {
     "receiver.handler": "[listeners](handler-details.md#listeners-and-plugins)",
     "receiver.inbox": "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)",
     "receiver.observe": "[a process hangs](../operations.md#a-process-hangs)",
-    "receiver.outbox": (
-        "[the outbox](outbox.md), [outages](celery.md#during-an-outage),"
-        " [replays](../replay.md#tasks-with-other-arguments)"
-    ),
+    "receiver.outbox": "[the outbox](outbox.md), [outages](celery.md#during-an-outage)",
     "receiver.repair.prune": "[retention](stored-events.md#retention)",
     "receiver.restore": "[restore and replay](../replay.md)",
     "receiver.setup": "[the receiver](receiver.md)",

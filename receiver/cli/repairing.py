@@ -50,8 +50,8 @@ def dismiss() -> None:
     """Clear the reports of problems that you have dealt with.
 
     Until you run this, `receiver status` reports a write that was not part of its event's transaction, lost
-    results that Orbit no longer has, lost chords, and tasks that had other arguments in a replay, because your rows may
-    be doubled, missing or wrong. What happens again is reported again.
+    results that Orbit no longer has, and lost chords, because your rows may be doubled, missing or wrong. What happens
+    again is reported again.
 
     This also gives up each chord whose internal task was cancelled before it could send the callback.
 
@@ -160,6 +160,11 @@ def rebuild_view() -> None:
 )
 @single_option("--task", "task_id", type=TaskIdArgument(), help="The results of this task, of any time.")
 @click.option("--all", "everything", is_flag=True, help="All results that the subscription was sent or is owed.")
+@click.option(
+    "--accept-other-arguments",
+    is_flag=True,
+    help="Also store the results of follow-up tasks that ran with other arguments than your code now gives them.",
+)
 @click.option("--yes", is_flag=True, help="Go on although other code may have written these results' rows.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")
 @log_level_option

@@ -5,8 +5,9 @@ rows in the outbox are written in the state `refused`, so that nothing sends the
 *unchecked*; see `receiver.core.records.outbox.replayed`.
 
 This module compares these rows with Orbit. If Orbit has a task with the row's idempotency key, the row becomes
-`submitted`, and nothing is sent. If that task has other arguments, an operator is warned, because its result is for the
-first ones. Any other row is left to an operator, because the first call may have sent its work under another key.
+`submitted`, and nothing is sent. If that task has other arguments, its result could reach the wrong row, so an operator
+decides; see `receiver.core.setup.lost_orders`. That is why a row is compared before its task's result is replayed. Any
+other row is left to an operator too, because the first call may have sent its work under another key.
 
 If the application has chosen a key that Orbit has, other arguments are a conflict. So such a row is handed to the
 relay, which makes no new task of it, and judges Orbit's answer as for any other row.
@@ -23,7 +24,7 @@ import asyncio
 import re
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -33,13 +34,13 @@ from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.core.records.access import RowReader
 from receiver.core.records.join_states import OPEN_JOIN_STATES, chord_join_id
-from receiver.core.records.outbox import changed_payloads
 from receiver.core.records.outbox.replayed import NO_PERMISSION, UNCHECKED, UNKNOWN_TO_ORBIT, is_unchecked
 from receiver.core.records.outbox.rows import Outbox
-from receiver.core.records.outbox.states import NO_QUEUE, RowState, is_derived
+from receiver.core.records.outbox.states import NO_QUEUE, OTHER_ARGUMENTS, RowState, is_derived
 from receiver.core.records.outbox.transitions import (
     CHOOSE_QUEUE,
     DISCARD_SUPERSEDED,
+    HOLD,
     LEAVE_TO_OPERATOR,
     MARK_SUBMITTED,
     RETRY,
@@ -47,17 +48,19 @@ from receiver.core.records.outbox.transitions import (
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.encryption.messages import append_plaintexts
+from receiver.flows.records import replayed as replayed_rows
 from receiver.flows.records.joins import changes
 from receiver.outbox.keys import has_same_arguments
-from receiver.outbox.records import claims
 from receiver.outbox.request import decode_request
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
+    from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient, Task
+    from receiver.core.records.outbox.rows import OutboxEntry
 
 BATCH_SIZE: Final = 50
 """The number of tasks that are compared at a time. Each has its two payloads in memory."""
@@ -72,33 +75,71 @@ A member has the id in a header. An earlier task in a member's chain has it in i
 """
 
 
-class ComparisonCounts(NamedTuple):
-    """`held` tasks now wait for an operator, and `changed` tasks had other arguments than those in Orbit."""
-
-    held: int = 0
-    changed: int = 0
-
-
-async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> ComparisonCounts:
+async def compare_derived_tasks(client: OrbitClient, lanes: LanePool, *states: RowState) -> int:
     """Compare all rows that replays have written for the client's queue, including those of an interrupted replay.
+
+    Return how many Orbit is not known to have. Besides the refused rows, this takes those in `states`.
 
     Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
-    own_queue_id = client.credentials.queue_id
-    held = changed_count = 0
-    async for page in Outbox(lanes, own_queue_id).pages(RowState.REFUSED):
-        # Only the credential of another queue can ask for that queue's tasks.
-        keys = [
-            entry.key for entry in page if is_unchecked(entry.reason) and entry.queue_id in {own_queue_id, NO_QUEUE}
-        ]
-        for start in range(0, len(keys), BATCH_SIZE):
-            # All rows of a page have the same `queue_id`: the client's, or NO_QUEUE if their senders named none.
-            counts = await _compare_batch(client, lanes, page[0].queue_id, keys[start : start + BATCH_SIZE])
-            held, changed_count = held + counts.held, changed_count + counts.changed
-    return ComparisonCounts(held, changed_count)
+    unknown_count = 0
+    async for page in Outbox(lanes, client.credentials.queue_id).pages(RowState.REFUSED, *states):
+        unknown_count += await _compare(client, lanes, page)
+    return unknown_count
 
 
-async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> ComparisonCounts:
+async def compare_after_replay(client: OrbitClient, lanes: LanePool) -> tuple[int, int]:
+    """Like `compare_derived_tasks`. Also return how many rows now wait because of their other arguments."""
+    unknown_count, changed_count = await compare_derived_tasks(client, lanes, RowState.BLOCKED), 0
+    async for page in Outbox(lanes, client.credentials.queue_id).pages(RowState.REFUSED):
+        changed_count += sum(entry.reason == OTHER_ARGUMENTS for entry in page)
+    return unknown_count, changed_count
+
+
+async def compare_tasks_of(client: OrbitClient, lanes: LanePool, events: Sequence[Event]) -> int:
+    """Like `compare_derived_tasks`, for the derived tasks whose results are about to be stored."""
+    if not (keys := {event.key for event in events if event.key and is_derived(event.key)}):
+        return 0
+    return await _compare(client, lanes, await Outbox(lanes, client.credentials.queue_id).find_by_keys(*keys))
+
+
+async def _compare(client: OrbitClient, lanes: LanePool, entries: Sequence[OutboxEntry]) -> int:
+    unknown_count = 0
+    # Only the credential of another queue can ask for that queue's tasks.
+    for queue_id in (client.credentials.queue_id, NO_QUEUE):
+        unchecked = [entry for entry in entries if entry.queue_id == queue_id and is_unchecked(entry.reason)]
+        refused = [entry.key for entry in unchecked if entry.state == RowState.REFUSED]
+        blocked = [entry.key for entry in unchecked if entry.state == RowState.BLOCKED and is_derived(entry.key)]
+        for start in range(0, len(refused), BATCH_SIZE):
+            unknown_count += await _compare_batch(client, lanes, queue_id, refused[start : start + BATCH_SIZE])
+        for start in range(0, len(blocked), BATCH_SIZE):
+            await _compare_blocked(client, lanes, queue_id, blocked[start : start + BATCH_SIZE])
+    return unknown_count
+
+
+async def _compare_blocked(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> None:
+    """Set aside the rows with `after` that Orbit has with other arguments. The rest are compared after their wait."""
+    reader = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
+    rows = await reader.fetch(replayed_rows.BLOCKED_BY_AFTER, keys=list(keys))
+    try:
+        known = await _fetch_tasks(client, [key for (key,) in rows])
+    except HTTPError as error:
+        if error.code != ErrorCode.PERMISSION_DENIED:
+            raise
+        return
+    requests = await reader.fetch(replayed_rows.REQUESTS, keys=list(known))
+    if changed := {key: known[key] for key, request in requests if _has_other_arguments(request, known[key])}:
+        await lanes.run_again(partial(_hold, queue_id, client.credentials.queue_id, changed), budget_s=CALL_TIMEOUT_S)
+
+
+async def _hold(queue_id: str, own_queue_id: str, tasks: Mapping[str, Task], transaction: Transaction) -> None:
+    task_ids = [task.task_id for task in tasks.values()]
+    await transaction.execute(
+        HOLD, {"queue_id": queue_id, "own": own_queue_id, "keys": list(tasks), "task_ids": task_ids}
+    )
+
+
+async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> int:
     own_queue_id, reason = client.credentials.queue_id, UNKNOWN_TO_ORBIT
     try:
         known = await _fetch_tasks(client, keys)
@@ -109,8 +150,10 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
     unknown = [key for key in keys if key not in known]
     chosen = [key for key in known if not is_derived(key)]
     known = {key: task for key, task in known.items() if is_derived(key)}
-    requests = await RowReader(lanes, {}, CALL_TIMEOUT_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
-    changed_keys = [key for key, request in requests if _has_other_arguments(request, known[key])]
+    reader = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
+    requests = await reader.fetch(replayed_rows.REQUESTS, keys=list(known))
+    changed = {key: known[key] for key, request in requests if _has_other_arguments(request, known[key])}
+    same = {key: task for key, task in known.items() if key not in changed}
     groups: set[str] = set()
     for key, request in requests:
         groups |= groups_only_in(request, bytes(known[key].payload))
@@ -125,18 +168,18 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
             )
         if chosen:
             await transaction.execute(RETRY, {"queue_id": queue_id, "keys": chosen, "chosen": own_queue_id})
-        if known:
-            known_rows = {"queue_id": queue_id, "keys": list(known)}
+        if same:
+            same_rows = {"queue_id": queue_id, "keys": list(same)}
             # A row that names no queue records that its task is in ours. So MARK_SUBMITTED needs no `chosen` queue.
-            await transaction.execute(CHOOSE_QUEUE, {**known_rows, "own": own_queue_id})
+            await transaction.execute(CHOOSE_QUEUE, {**same_rows, "own": own_queue_id})
             await transaction.execute(
-                MARK_SUBMITTED, {**known_rows, "chosen": None, "task_ids": [task.task_id for task in known.values()]}
+                MARK_SUBMITTED, {**same_rows, "chosen": None, "task_ids": [task.task_id for task in same.values()]}
             )
-        await changed_payloads.add_keys(transaction, own_queue_id, changed_keys)
+        if changed:
+            await _hold(queue_id, own_queue_id, changed, transaction)
 
     await lanes.run_again(record, budget_s=CALL_TIMEOUT_S)
-    changed_payloads.warn(changed_keys)
-    return ComparisonCounts(len(unknown), len(changed_keys))
+    return len(unknown)
 
 
 async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
     from receiver.core.consume.services import Services
+    from receiver.core.feature import ReplayCheck
     from receiver.core.observe.survey import Examination
     from receiver.core.quarantine.rows import Quarantine
     from receiver.core.restore.fence import Fence
@@ -54,10 +55,15 @@ class Hooks(Feature):
         yield
         await notify_of_discards(quarantine, delivery_ids)
 
-    async def after_replay(self, client: OrbitClient, lanes: LanePool) -> tuple[int, int]:
-        from receiver.flows.derived_tasks import compare_derived_tasks
+    async def replay_check(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> ReplayCheck | None:
+        from receiver.flows.derived_tasks import compare_tasks_of
 
-        return await compare_derived_tasks(client, lanes)
+        return None if settings.handler is None else partial(compare_tasks_of, client, lanes)
+
+    async def after_replay(self, client: OrbitClient, lanes: LanePool) -> tuple[int, int]:
+        from receiver.flows.derived_tasks import compare_after_replay
+
+        return await compare_after_replay(client, lanes)
 
     async def examine(self, examination: Examination) -> None:
         from receiver.flows.survey import examine

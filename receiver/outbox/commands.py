@@ -21,7 +21,7 @@ from orbit.terminal.shell import option
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
 from receiver.core.records.outbox.earlier_tasks import KEY_REUSED
 from receiver.core.records.outbox.rows import Outbox
-from receiver.core.records.outbox.states import RowState
+from receiver.core.records.outbox.states import OTHER_ARGUMENTS, RowState
 from receiver.core.settings import load_settings
 from receiver.flows import repairs
 from receiver.flows.problems import add_flow_progress
@@ -121,7 +121,7 @@ async def _open_outbox(settings: Settings) -> AsyncIterator[tuple[Lane, Outbox]]
 
 
 def _is_reused_key(entry: OutboxEntry) -> bool:
-    return entry.reason == KEY_REUSED
+    return entry.reason in {KEY_REUSED, OTHER_ARGUMENTS}
 
 
 def _require_keys_or_all(keys: Sequence[str], *, everything: bool) -> None:

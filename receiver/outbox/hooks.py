@@ -8,7 +8,6 @@ from receiver.core.feature import Feature
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
-    from orbit.sdk import OrbitClient
     from receiver.core.command.check import Check
     from receiver.core.consume.services import Services
     from receiver.core.observe.survey import Examination
@@ -29,12 +28,6 @@ class Hooks(Feature):
         from receiver.outbox.survey import examine
 
         await examine(examination)
-
-    async def dismiss(self, settings: ConsumeSettings, client: OrbitClient, lane: Lane) -> list[str]:
-        from receiver.core.records.outbox.rows import Outbox
-
-        keys = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
-        return [f"tasks that had other arguments in a replay: {' '.join(keys)}"] if keys else []
 
     async def diagnose(self, lane: Lane, settings: ConsumeSettings | None, *, subscribed: bool) -> list[Check]:
         from receiver.outbox.doctor import check_outbox

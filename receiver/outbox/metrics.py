@@ -65,7 +65,7 @@ class OutboxMetrics(Service):
             )
             yield metrics.gauge(
                 "receiver_outbox_changed_tasks",
-                "Tasks that had other arguments in a replay, until they are dismissed.",
+                "Tasks that had other arguments in a replay, and wait for a person.",
                 len(summary.changed.keys),
             )
             yield metrics.gauge(

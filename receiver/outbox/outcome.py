@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
-from receiver.core.records.outbox.states import ALREADY_DONE, RowState
+from receiver.core.records.outbox.states import ALREADY_DONE, OTHER_ARGUMENTS, RowState
 from receiver.outbox.keys import share_digest
 from receiver.outbox.records.claims import SendResult
 from receiver.outbox.records.inserts import DIGEST_LABEL
@@ -57,13 +57,13 @@ def classify_answer(
     waits for another try. A proxy's status 413 (too large) is only this task's fault if it `is_only_task` of the
     request.
 
-    Orbit answers with a conflict if it already has a task with this idempotency key and other content. The row still
-    counts as submitted in two cases:
+    Orbit answers with a conflict if it already has a task with this idempotency key and other content.
 
-    - The payload is the same. Then only the options differ, which a release of the application may have changed.
-      Payloads whose texts always differ, such as encrypted ones, are compared by `digest`, a digest of the arguments.
-    - The row `has_derived_key`. When the handler is called again after a restore of the database, the payload may
-      differ, but the first task is the one that counts.
+    - If the payload is the same, the row counts as submitted. Only the options differ, which a release of the
+      application may have changed. Payloads whose texts always differ, such as encrypted ones, are compared by
+      `digest`, a digest of the arguments.
+    - Otherwise, if the row `has_derived_key`, the handler was called again after a restore of the database. An operator
+      decides whether the first task's result still fits.
     """
     if not isinstance(result, OrbitError):
         since = None if result.created else parse_time(result.task.created_at, "created_at")
@@ -73,12 +73,11 @@ def classify_answer(
     if result.removed is not None:
         return _classify_removed(result.removed, has_derived_key=has_derived_key)
     if (earlier := result.earlier) is not None:
-        is_same_payload = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
-        if is_same_payload or has_derived_key:
+        if earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL)):
             since = parse_time(earlier.created_at, "created_at")
-            return SendResult(
-                RowState.SUBMITTED, task_id=earlier.task_id, other_payload=not is_same_payload, existed_since=since
-            )
+            return SendResult(RowState.SUBMITTED, task_id=earlier.task_id, existed_since=since)
+        if has_derived_key:
+            return SendResult(RowState.REFUSED, OTHER_ARGUMENTS, earlier.task_id)
     is_permanent = result.code in _PERMANENT_ERRORS or (
         is_only_task and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
     )
@@ -96,4 +95,4 @@ def _classify_removed(task: RemovedTask, *, has_derived_key: bool) -> SendResult
         return _REMOVED_OTHER_WORK
     if not task.succeeded:
         return _REMOVED_UNDONE
-    return SendResult(RowState.DISCARDED, ALREADY_DONE, other_payload=not task.same_payload)
+    return SendResult(RowState.DISCARDED, ALREADY_DONE)

@@ -95,11 +95,12 @@ def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
         yield Problem(
             source="outbox",
             title=f"A replay has given {count} other arguments than Orbit has",
-            advice=f"These do not run again: {names}. Their results, and the later steps of a chain,"
-            " are for the first arguments. If those have AUTO_INCREMENT numbers, they may now mean other rows."
-            " `receiver status --json` has the keys, and `orbit task show --key KEY` the first arguments. When you have"
-            " checked your rows, run:",
-            command="receiver dismiss",
+            advice=f"These do not run again: {names}. Their results, and the later steps of their chains, are for the"
+            " first arguments, and wait in the quarantine. `receiver status --json` has the keys, and"
+            " `orbit task show --key KEY` the first arguments. If those have an AUTO_INCREMENT number that now means"
+            " another row, settle that task's results by hand, and give them up with `receiver quarantine discard` and"
+            " `receiver outbox discard KEY`. If no difference does harm, as with a timestamp, store all with:",
+            command="receiver replay --missing --accept-other-arguments",
             section="ReceiverOutboxRefused",
             urgent=True,
         )
@@ -109,7 +110,8 @@ def outbox_problems(outbox: OutboxSummary, *, late_s: float, other_senders: Sequ
     """Yield the problems of tasks that were set aside, or are still not submitted after `late_s`."""
     yield from _replay_problems(outbox)
     # `outbox.refused` counts all rows that are set aside. That includes a replay's, which were reported above.
-    if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys) - len(outbox.reruns.keys):
+    reported = outbox.unchecked + sum(len(tasks.keys) for tasks in (outbox.held, outbox.reruns, outbox.changed))
+    if refused := outbox.refused - reported:
         yield Problem(
             source="outbox",
             title=f"{_format_task_count(refused)} cannot be submitted",

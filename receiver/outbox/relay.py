@@ -31,7 +31,6 @@ from orbit.runtime.progress import idle, watched
 from orbit.runtime.throttle import BATCH_S
 from orbit.sdk import OrbitError
 from receiver.core.records.access import retry_transient
-from receiver.core.records.outbox import changed_payloads
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.records.outbox.states import LEASE_S, NO_QUEUE, RowState
 from receiver.outbox.dispatch import Action, DispatchPolicy, RelayStatus, Role, determine_role, queues_with_one_sender
@@ -124,9 +123,6 @@ class Relay:
     async def run(self) -> Never:
         """Relay until this is cancelled. Rows that are claimed at that moment wait until their claim expires."""
         _log.info("relay started")
-        # At each start, warn again of tasks whose payloads differed in a replay, until an operator dismisses them.
-        with suppress(NotCommitted):  # the receiver reports an outage of its database itself
-            changed_payloads.warn(await self._outbox.changed_keys())
         with self.poll_timer.listening():
             try:
                 while True:
@@ -389,7 +385,6 @@ class Relay:
         self.submitted += counts[RowState.SUBMITTED]
         if counts[RowState.SUBMITTED]:
             _log.info("tasks submitted", count=counts[RowState.SUBMITTED])
-        changed_payloads.warn([row.key for row, outcome in outcomes.items() if outcome.other_payload])
         if counts[RowState.REFUSED]:
             for row, outcome in outcomes.items():
                 if outcome.state is RowState.REFUSED:

@@ -22,7 +22,7 @@ from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json.values import parse_time, unix_time_of
 from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
-from receiver.core.records.outbox.states import RowState, is_derived
+from receiver.core.records.outbox.states import OTHER_ARGUMENTS, RowState, is_derived
 from receiver.outbox.outcome import AMBIGUOUS_QUEUE, DAMAGED, OLDER_THAN_RETENTION, classify_answer
 from receiver.outbox.records.claims import SendResult
 from receiver.outbox.records.inserts import DIGEST_LABEL
@@ -149,10 +149,10 @@ class Sender:
             outcomes[row] = classify_answer(
                 result, is_only_task=len(tasks) == 1, has_derived_key=is_derived(row.key), digest=digest
             )
-            if digest is None and task.handler == DJANGO_TASK_HANDLER:
+            if digest is None and task.handler == DJANGO_TASK_HANDLER and outcomes[row].reason == OTHER_ARGUMENTS:
                 # Without a digest of the arguments, Orbit has compared the whole payload. That of a Django task has
                 # times, which always differ in a replay.
-                outcomes[row] = outcomes[row]._replace(other_payload=False)
+                outcomes[row] = SendResult(RowState.SUBMITTED, task_id=outcomes[row].task_id)
         return outcomes
 
 

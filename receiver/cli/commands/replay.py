@@ -82,6 +82,7 @@ class _Request(NamedTuple):
     selections: list[ReplaySelection]
     dry_run: bool
     yes: bool
+    accepts_other_arguments: bool
 
     @property
     def is_only_owed(self) -> bool:
@@ -110,6 +111,7 @@ def replay(
     earlier: bool,
     unhandled: bool,
     everything: bool,
+    accept_other_arguments: bool,
     dry_run: bool,
     yes: bool,
 ) -> None:
@@ -127,7 +129,8 @@ def replay(
         print_stderr(
             f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago"
         )
-    request = _Request([ReplaySelection(source, since, task_id) for source in sources], dry_run, yes)
+    selections = [ReplaySelection(source, since, task_id) for source in sources]
+    request = _Request(selections, dry_run, yes, accept_other_arguments)
     counts = run_or_exit(_replay(settings, request))
     stored = f"applied={counts.applied} stale={counts.stale} refused={counts.refused}"
     skipped = f"duplicate={counts.duplicate} pruned={counts.pruned} discarded={counts.discarded}"
@@ -194,6 +197,7 @@ async def _fetch(
     client: OrbitClient, settings: ConsumeSettings, admission: Admission, request: _Request
 ) -> ReplayCounts:
     async with open_replay(client, settings, admission) as replayer:
+        replayer.accepts_other_arguments = request.accepts_other_arguments
         pages = await _read_first_pages(replayer, request.selections)
         with progress("replaying", sum(page.total or 0 for page in pages.values())) as advance:
             for selection, page in pages.items():

@@ -11,6 +11,9 @@ The handler has already seen an acknowledged event, even if a restore has undone
 events that Orbit does not owe this receiver: *earlier* ones, from before the subscription was created, and those of its
 gap. `receiver.core.restore.adoption` puts these on Orbit's record before they are stored.
 
+The handler submits its follow-up tasks again, perhaps with other arguments. So such a task's result is only stored once
+its row is committed and compared with Orbit; see `receiver.core.setup.lost_orders`.
+
 `Replay.run` is a pipeline of two coroutines, so that the next events are downloaded while the last ones are stored.
 """
 
@@ -21,7 +24,7 @@ from collections import defaultdict, deque
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import groupby, zip_longest
+from itertools import groupby, islice, zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
@@ -48,9 +51,14 @@ from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import Store
 from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.core.quarantine.rows import Quarantine, QuarantineFull
+from receiver.core.records.outbox.earlier_tasks import read_states
+from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
+from receiver.core.records.outbox.states import RowState, is_derived
+from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.restore.adoption import ADOPTED_SOURCES, RETRY_FOR_S, Adoption
 from receiver.core.restore.deliveries import filter_by_state, find_retried
 from receiver.core.restore.exemptions import read_exemptions
+from receiver.core.setup.lost_orders import FOR_OTHER_ARGUMENTS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
@@ -66,6 +74,8 @@ if TYPE_CHECKING:
     from receiver.core.setup.admission import Admission
 
 FIRST_READ_SIZE: Final = 64
+_LOOK_AHEAD: Final = 128
+"""The number of derived keys that are looked up to find the end of a wave."""
 
 _log: Final = get_logger("receiver.restore.replay")  # users' filters know this name
 
@@ -83,8 +93,9 @@ class ReplayCounts:
     - `pruned` events were deleted from the inbox on purpose, and `discarded` ones were given up in the quarantine.
     - `gone` counts those that Orbit deleted or discarded during the replay. Orbit's retention has deleted tasks that
       finished up to `removed_until`.
-    - Of the tasks that the handler has submitted again, `held_tasks` wait for an operator, and `changed_tasks` had
-      other arguments than those in Orbit. `held_tasks` also counts the tasks whose own rows are lost.
+    - `held_tasks` are those that the handler has submitted again, and that wait for an operator because Orbit is not
+      known to have them. It also counts the tasks whose own rows are lost.
+    - `changed_tasks` are all that wait for an operator because Orbit has them with other arguments.
     """
 
     listed: int = 0
@@ -203,6 +214,9 @@ class Replay:
         self._retried: set[str] = set()
         """The events whose discard in this database is outdated."""
         self.counts = ReplayCounts()
+        self._outbox = Outbox(side_lanes, settings.credentials.queue_id)
+        self.accepts_other_arguments = False
+        """Whether the operator wants the results of tasks that Orbit has with other arguments than the outbox."""
 
     async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
         list_replay = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
@@ -220,7 +234,7 @@ class Replay:
         progress: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
-        held_before = self.counts.held_tasks
+        held_before, self.counts.changed_tasks = self.counts.held_tasks, 0
         if not dry_run:
             await self._prepare_checks(selection)
         prefetched: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
@@ -257,8 +271,18 @@ class Replay:
             held, changed = await feature.after_replay(self._client, self._side_lanes)
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed
+        if self.accepts_other_arguments and not dry_run:
+            await self._accept_remaining()
         if held := self.counts.held_tasks - held_before:
             _log.error("replayed tasks wait for a person", count=held, command="receiver status")
+
+    async def _accept_remaining(self) -> None:
+        """Also accept the tasks without a replayed result, and have the receivers retry what they have refused."""
+        await self._outbox.accept_other_arguments()
+        self.counts.changed_tasks = 0
+        entries = await self._quarantine.list_open(2 * MAX_EVENTS)  # the quarantine can exceed MAX_EVENTS a little
+        if delivery_ids := [entry.delivery_id for entry in entries if entry.detail == FOR_OTHER_ARGUMENTS]:
+            await self._quarantine.request_retry(delivery_ids)
 
     async def _prepare_checks(self, selection: ReplaySelection) -> None:
         """Get the features' checks, and apply them to the results that Orbit has yet to deliver.
@@ -351,22 +375,44 @@ class Replay:
                 events.append(_ListedEvent(entry, Event.parse(text.encode())))
             except (InvalidJSON, InvalidValue) as error:
                 await self._refuse(entry, UnparsedEvent(text), Outcome.INVALID, error)
-        await self._check([listed.event for listed in events])
         if self._handler is None:
+            await self._check([listed.event for listed in events])
             # Unrelated tasks can be stored in parallel, in *waves* that follow each other.
-            groups = _group_by_original_task(events)
-            waves = [[listed for listed in wave if listed is not None] for wave in zip_longest(*groups)]
+            for wave in zip_longest(*_group_by_original_task(events)):
+                await self._store_wave([listed for listed in wave if listed is not None])
         else:
             ordered = _order_versions(events)
             acknowledged = await self._find_acknowledged([listed.entry for listed in events], source)
             self._handler.expect([listed.event for listed in ordered], acknowledged)
-            waves = [ordered]
-        for wave in waves:
-            remaining = wave
-            while remaining:
-                remaining = await self._store_events(remaining)
+            await self._store_in_order(ordered)
         if source is not ReplaySource.ACKNOWLEDGED:
             await self.adoption.acknowledge([listed.entry.event_id for listed in events])
+
+    async def _store_in_order(self, events: list[_ListedEvent]) -> None:
+        while events:
+            size = await self._size_of_next_wave(events)
+            wave, events = events[:size], events[size:]
+            await self._check([listed.event for listed in wave])
+            if self.accepts_other_arguments:
+                await self._outbox.accept_other_arguments()
+            await self._store_wave(wave)
+
+    async def _size_of_next_wave(self, events: list[_ListedEvent]) -> int:
+        """A wave ends before a derived task whose row one of the wave's results may yet write or release."""
+        keys = (listed.event.key for listed in events)
+        derived = ((position, key) for position, key in enumerate(keys) if position and key and is_derived(key))
+        if not (ahead := dict(islice(derived, _LOOK_AHEAD))):
+            return len(events)
+        read = partial(read_states, queue_id=self._settings.credentials.queue_id, keys=list(ahead.values()))
+        states = await self._side_lanes.read(read, budget_s=CALL_TIMEOUT_S)
+        for position, key in ahead.items():
+            if states.get(key) in {None, RowState.BLOCKED, RowState.DISCARDED}:
+                return position
+        return max(ahead) if len(ahead) == _LOOK_AHEAD else len(events)
+
+    async def _store_wave(self, events: list[_ListedEvent]) -> None:
+        while events:
+            events = await self._store_events(events)
 
     async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
         if source is ReplaySource.ACKNOWLEDGED:

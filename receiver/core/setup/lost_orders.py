@@ -5,6 +5,11 @@ handler would apply the lost order's result to the new one. So that result waits
 
 The relay's verdict in the row decides. Clocks only choose the results that must wait for that verdict. All could, but a
 quick task's result often comes before its row is marked.
+
+A replay can also give an order another id than it had, and so submit a follow-up task with other arguments than Orbit
+has under its derived key; see `receiver.flows.derived_tasks`. That task's result waits too. So do the later steps of
+its chain, which have the old id as well. Nothing records which tasks those are, but they have derived keys, are younger
+than it, and have no rows as long as its result waits.
 """
 
 from __future__ import annotations
@@ -14,13 +19,15 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.json.values import unix_time_of
 from receiver.core.inbox.outcome import InvalidEvent, Premature
-from receiver.core.records.outbox.states import valid_time
+from receiver.core.records.outbox.replayed import is_unchecked
+from receiver.core.records.outbox.states import OTHER_ARGUMENTS, RowState, is_derived, valid_time
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
+    from datetime import datetime
 
     from orbit.protocol.events.event import Event
-    from receiver.core.records.outbox.earlier_tasks import RowWithoutTask
+    from receiver.core.records.outbox.earlier_tasks import ChangedSpan, DerivedRow, KeyRows
 
 CLOCK_SKEW_S: Final = 2.0
 """If the database's clock is further ahead of Orbit's, the results of quick tasks take a second longer."""
@@ -34,19 +41,46 @@ _NOT_COMPARED: Final = (
     "the outbox has a newer task with its key, which no receiver has compared with Orbit yet; start a receiver, and"
     " then run `receiver quarantine retry --all`"
 )
+FOR_OTHER_ARGUMENTS: Final = (
+    "a replay has given its task, or possibly an earlier step of its chain, other arguments than Orbit has, so your"
+    " handler could apply it to the wrong row; see `receiver status`, or decide about it by its id"
+)
+_REPLAY_UNFINISHED: Final = (
+    "a replay has submitted its task again, and has not compared the arguments yet; run `receiver replay --missing`"
+)
 
 
-def refuse_results_of_lost_orders(events: Iterable[Event], rows: Sequence[RowWithoutTask]) -> dict[str, Exception]:
+def refuse_results_of_lost_orders(events: Iterable[Event], rows: KeyRows) -> dict[str, Exception]:
     """Return the errors of those events that the handler must not get now, by their ids."""
-    reused_keys = {row.key for row in rows if row.is_reused}
-    written_at = {row.key: valid_time(row.written_at).replace(tzinfo=UTC).timestamp() for row in rows}
+    reused_keys = {row.key for row in rows.without_task if row.is_reused}
+    written_at = {row.key: _unix_time(row.written_at) for row in rows.without_task}
     errors: dict[str, Exception] = {}
     for event in events:
-        if event.key in reused_keys:
+        if event.key is not None and is_derived(event.key):
+            if error := _judge_derived(event, rows.derived.get(event.key), rows.changed):
+                errors[event.event_id] = error
+        elif event.key in reused_keys:
             errors[event.event_id] = InvalidEvent(_REUSED)
         elif event.key in written_at and _submitted_at(event) + CLOCK_SKEW_S < written_at[event.key]:
             errors[event.event_id] = Premature(_NOT_COMPARED)
     return errors
+
+
+def _judge_derived(event: Event, row: DerivedRow | None, changed: ChangedSpan | None) -> Exception | None:
+    if row is None:
+        return InvalidEvent(FOR_OTHER_ARGUMENTS) if changed and _may_follow(event, changed) else None
+    if row.reason == OTHER_ARGUMENTS:
+        return InvalidEvent(FOR_OTHER_ARGUMENTS)
+    return Premature(_REPLAY_UNFINISHED) if row.state == RowState.REFUSED and is_unchecked(row.reason) else None
+
+
+def _may_follow(event: Event, changed: ChangedSpan) -> bool:
+    earliest, latest = unix_time_of(changed.first_task_id), _unix_time(changed.until)
+    return earliest - CLOCK_SKEW_S <= _submitted_at(event) <= latest + CLOCK_SKEW_S
+
+
+def _unix_time(value: datetime | str) -> float:
+    return valid_time(value).replace(tzinfo=UTC).timestamp()
 
 
 def _submitted_at(event: Event) -> float:

@@ -28,9 +28,15 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
 from receiver.core.records.access import sql
-from receiver.core.records.outbox import changed_payloads
-from receiver.core.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, RowState, valid_time
-from receiver.core.records.outbox.transitions import CLAIM, CLAIM_IN_PLACE, MARK_FAILED, MARK_SUBMITTED, WHERE_KEYS
+from receiver.core.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, OTHER_ARGUMENTS, RowState, valid_time
+from receiver.core.records.outbox.transitions import (
+    CLAIM,
+    CLAIM_IN_PLACE,
+    HOLD,
+    MARK_FAILED,
+    MARK_SUBMITTED,
+    WHERE_KEYS,
+)
 from receiver.core.records.state import QUEUE_OF_EACH_RECEIVER
 
 if TYPE_CHECKING:
@@ -141,15 +147,11 @@ class DueTask(NamedTuple):
 
 
 class SendResult(NamedTuple):
-    """`other_payload` says that Orbit already had this key with another payload; see `changed_payloads`.
-
-    If Orbit already had the task, `existed_since` is its creation, by Orbit's clock.
-    """
+    """If Orbit already had the task, `existed_since` is its creation, by Orbit's clock."""
 
     state: RowState
     reason: str | None = None
     task_id: str | None = None
-    other_payload: bool = False
     existed_since: datetime | None = None
 
 
@@ -312,6 +314,7 @@ async def record_outcomes(
     """
     outcome_by_identity = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
     submitted: dict[str, str | None] = {}
+    changed: dict[str, str | None] = {}
     failed: dict[SendResult, list[str]] = defaultdict(list)
     current_rows = await transaction.fetch(
         LOCK_BY_KEYS, {"queue_id": queue_id, "keys": [key for key, _ in outcome_by_identity]}
@@ -323,6 +326,8 @@ async def record_outcomes(
             continue
         if outcome.state is RowState.SUBMITTED:
             submitted[key] = outcome.task_id
+        elif state == RowState.WAITING and outcome.reason == OTHER_ARGUMENTS:
+            changed[key] = outcome.task_id
         elif state == RowState.WAITING:
             failed[outcome].append(key)
     parameters = {"queue_id": queue_id, "chosen": relay_queue_id if record_queue else None}
@@ -333,9 +338,10 @@ async def record_outcomes(
         await transaction.execute(
             MARK_SUBMITTED, {**parameters, "keys": [*submitted], "task_ids": [*submitted.values()]}
         )
-    await changed_payloads.add_keys(
-        transaction, relay_queue_id, [row.key for row, outcome in outcomes.items() if outcome.other_payload]
-    )
+    if changed:
+        await transaction.execute(
+            HOLD, {"queue_id": queue_id, "own": relay_queue_id, "keys": [*changed], "task_ids": [*changed.values()]}
+        )
     if not (skipped_keys := {key for key, _ in outcome_by_identity} - {key for key, _, _ in current_rows}):
         return []
     # SKIP LOCKED leaves out locked rows and missing ones alike, and only the locked ones may be tried again. A row can

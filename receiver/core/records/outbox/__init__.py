@@ -37,6 +37,9 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |
 | refused              | submitted   | MARK_SUBMITTED     | flows.derived_tasks      | a replay finds it in Orbit    |
 | refused              | waiting     | RETRY              | flows.derived_tasks      | the same, with a chosen key   |
+| refused, blocked     | refused     | HOLD               | flows.derived_tasks      | it has other arguments there  |
+| waiting              | refused     | HOLD               | claims.record_outcomes   | Orbit has other arguments     |
+| refused              | submitted   | ACCEPT, ACCEPT_ALL | rows.Outbox              | an operator accepts those     |
 | submitted            | waiting     | RESUBMIT           | rows.Outbox.resubmit     | `outbox resubmit`             |
 | submitted, discarded | (no row)    | DELETE             | pruning.delete           | retention, or `prune`         |
 | blocked              | (no row)    | DELETE             | pruning.delete           | pruning gives up its chord    |
@@ -53,7 +56,7 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 
 The order of locks is: joins, their members, the outbox, the revocations. An application locks the row of each key that
 it submits, in any order. So the relay, pruning and the release of a task with `after` skip locked rows. The relay holds
-no lock during a request to Orbit, and locks the list that `changed_payloads` keeps in `receiver_state` after its rows.
+no lock during a request to Orbit.
 
   states              the states, the meanings of `due_at`, and the format of the column `request`
   transitions         every statement that writes, apart from the clean-up of tests and the INSERT of senders
@@ -61,7 +64,6 @@ no lock during a request to Orbit, and locks the list that `changed_payloads` ke
   rows                the rows for commands and pages
   advice              what the errors of a sender's statements mean
   replayed            the tasks that a replay derives again
-  changed_payloads    those of them that had other arguments
   earlier_tasks       whether a row may stand for a task that is older than itself
   successors          which task a key stands for after an operator's repair
   pruning             the deletion of finished rows

@@ -1,7 +1,9 @@
 """The facts that tell whether a row may stand for a task that Orbit had before the row was written.
 
 `receiver.outbox.reused_keys` decides with them about the row, and `receiver.core.setup.lost_orders` about that task's
-result. Stored rows have the text KEY_REUSED, so it may not change.
+result. The same goes for a row with a derived key, whose task Orbit may have with other arguments.
+
+Stored rows have the text KEY_REUSED, so it may not change.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import parse_time
 from receiver.core.records import state
 from receiver.core.records.access import sql
-from receiver.core.records.outbox.states import MAY_EXIST, RowState, is_derived
+from receiver.core.records.outbox.states import MAY_EXIST, OTHER_ARGUMENTS, RowState, is_derived
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -33,10 +35,16 @@ _FIRST_WRITTEN: Final = sql(
     " WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '') GROUP BY operation_key"
     f" HAVING NOT MAX(reason <=> '{MAY_EXIST}' OR task_id IS NOT NULL)"
 )
-_WITHOUT_TASK: Final = sql(
-    "SELECT operation_key, state, reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY)"
-    " WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '') AND task_id IS NULL"
+_OF_KEYS: Final = (
+    "FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '')"
 )
+_ROWS: Final = sql(f"SELECT operation_key, state, reason, created_at, task_id {_OF_KEYS}")
+_CHANGED_SPAN: Final = sql(
+    "SELECT MIN(task_id), MAX(due_at) FROM receiver_outbox FORCE INDEX (by_state)"  # noqa: S608 - only constants
+    f" WHERE state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') AND queue_id IN ($queue_id, '')"
+    f" AND reason = '{OTHER_ARGUMENTS}' AND (SELECT COUNT(DISTINCT operation_key) {_OF_KEYS}) < $count"
+)
+"""This only searches if one of the keys has no row, which is rare outside of a replay."""
 _NOW: Final = sql("SELECT UTC_TIMESTAMP(6)")
 
 
@@ -60,20 +68,53 @@ class RowWithoutTask(NamedTuple):
     written_at: datetime | str
 
 
+class DerivedRow(NamedTuple):
+    state: str
+    reason: str | None
+
+
+class ChangedSpan(NamedTuple):
+    """Spans the tasks whose other arguments no operator has accepted. `until` is when the last was set aside."""
+
+    first_task_id: str
+    until: datetime | str
+
+
+class KeyRows(NamedTuple):
+    """What the outbox says about the keys of some results. `changed` is only read if a derived key has no row."""
+
+    without_task: list[RowWithoutTask]
+    derived: dict[str, DerivedRow]
+    changed: ChangedSpan | None
+
+
 def query_rows_without_task(queue_id: str, keys: Iterable[str | None]) -> list[BoundStatement]:
-    """Return the query for `parse_rows_without_task`, or none. A derived key always means the same task."""
-    own_keys = [key for key in keys if key is not None and not is_derived(key)]
-    return [(_WITHOUT_TASK, {"queue_id": queue_id, "keys": own_keys})] if own_keys else []
+    """Return the queries for `parse_rows_without_task`, or none."""
+    all_keys = sorted({key for key in keys if key is not None})
+    queries: list[BoundStatement] = [(_ROWS, {"queue_id": queue_id, "keys": all_keys})] if all_keys else []
+    if derived_keys := list(filter(is_derived, all_keys)):
+        queries.append((_CHANGED_SPAN, {"queue_id": queue_id, "keys": derived_keys, "count": len(derived_keys)}))
+    return queries
 
 
-def parse_rows_without_task(answers: Sequence[Answer]) -> list[RowWithoutTask]:
+def parse_rows_without_task(answers: Sequence[Answer]) -> KeyRows | None:
     """A discarded row keeps its reason, so its key still counts as reused."""
-    found = []
-    for key, row_state, reason, written_at in (row for answer in answers for row in answer.rows):
+    if not answers:
+        return None
+    without_task, derived = [], {}
+    for key, row_state, reason, written_at, task_id in answers[0].rows:
         is_reused = reason == KEY_REUSED or (reason or "").startswith(ErrorCode.IDEMPOTENCY_CONFLICT)
-        if is_reused or (row_state == RowState.WAITING and reason != MAY_EXIST):
-            found.append(RowWithoutTask(key, is_reused, written_at))
-    return found
+        if is_derived(key):
+            derived[key] = DerivedRow(row_state, reason)
+        elif task_id is None and (is_reused or (row_state == RowState.WAITING and reason != MAY_EXIST)):
+            without_task.append(RowWithoutTask(key, is_reused, written_at))
+    spans = (ChangedSpan(task_id, until) for answer in answers[1:] for task_id, until in answer.rows if task_id)
+    return KeyRows(without_task, derived, next(spans, None))
+
+
+async def read_states(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> dict[str, str]:
+    rows = await transaction.fetch(_ROWS, {"queue_id": queue_id, "keys": keys})
+    return {key: row_state for key, row_state, *_ in rows}
 
 
 async def read_history(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> KeyHistory:

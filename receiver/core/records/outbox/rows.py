@@ -1,6 +1,6 @@
 """Read and change the outbox for operators: which tasks are not submitted and why, and retry, discard or resubmit them.
 
-`replayed` explains *unchecked* and *held* rows, and `changed_payloads` explains *changed* ones.
+`replayed` explains *unchecked* and *held* rows, and *changed* ones have the reason OTHER_ARGUMENTS.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit.mysql.transaction import Transaction
 from receiver.core.records.access import RowReader, sql
 from receiver.core.records.event_sql import SELECT_SCOPES
-from receiver.core.records.outbox import changed_payloads
 from receiver.core.records.outbox.order import lateness
 from receiver.core.records.outbox.replayed import is_held, is_rerun, is_unchecked
-from receiver.core.records.outbox.states import LEASE_S, NO_QUEUE, RowState, valid_time
-from receiver.core.records.outbox.transitions import DISCARD, RESUBMIT, RETRY
+from receiver.core.records.outbox.states import LEASE_S, NO_QUEUE, OTHER_ARGUMENTS, RowState, valid_time
+from receiver.core.records.outbox.transitions import ACCEPT, ACCEPT_ALL, DISCARD, RESUBMIT, RETRY
 from receiver.core.records.state import QUEUE_OF_EACH_RECEIVER, RECEIVED_QUEUES
 
 if TYPE_CHECKING:
@@ -137,7 +136,7 @@ class OutboxSummary(NamedTuple):
     - `behind_s` is by how many seconds the most overdue waiting row is late; see `Outbox._max_lateness_s`.
     - `reason` says why one of the waiting rows was not submitted.
     - `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
-    - `changed` are this queue's tasks that had other arguments in a replay.
+    - `changed` are the refused tasks that Orbit has with other arguments.
     - `reruns` would write again what a restore has lost of `once`.
     """
 
@@ -180,8 +179,7 @@ class Outbox:
 
         Both counts stop at MAX_ROWS for each queue.
         """
-        states_and_queues, changed_keys = await self._read_states_and_queues(), await self.changed_keys()
-        if not states_and_queues and not changed_keys:
+        if not (states_and_queues := await self._read_states_and_queues()):
             return None
         refused: list[OutboxEntry] = []
         summary, served_queues = OutboxSummary(), {NO_QUEUE, self._queue_id, *await self.other_queues()}
@@ -202,7 +200,7 @@ class Outbox:
             held=await self.describe_tasks([entry.key for entry in refused if is_held(entry.reason)]),
             reruns=await self.describe_tasks([entry.key for entry in refused if is_rerun(entry.reason)]),
             unchecked=sum(is_unchecked(entry.reason) for entry in refused),
-            changed=await self.describe_tasks(changed_keys),
+            changed=await self.describe_tasks([entry.key for entry in refused if entry.reason == OTHER_ARGUMENTS]),
         )
 
     async def _max_lateness_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
@@ -212,17 +210,6 @@ class Outbox:
             lateness(valid_time(created_at), valid_time(due_at), now, sent_at=sent_at, lease_s=LEASE_S)
             for created_at, due_at, _ in sample
         ).total_seconds()
-
-    async def dismiss_changed(self) -> list[str]:
-        if keys := await self.changed_keys():
-            await self._lane.run(
-                partial(changed_payloads.remove_keys, queue_id=self._queue_id, keys=keys), budget_s=CALL_TIMEOUT_S
-            )
-        return keys
-
-    async def changed_keys(self) -> list[str]:
-        read_keys = partial(changed_payloads.read_keys, queue_id=self._queue_id)
-        return await self._lane.read(read_keys, budget_s=self._budget_s)
 
     async def describe_tasks(self, keys: Sequence[str]) -> TaskList:
         rows = await self._fetch(TASK_NAMES, keys=list(keys[:MAX_NAMED]))
@@ -262,8 +249,19 @@ class Outbox:
         return [parse_entry(row) for row in await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **position)]
 
     async def retry(self, entries: Sequence[OutboxEntry], *, to_this_queue: bool = False) -> int:
-        """Make refused or waiting rows due now. Return their number."""
-        return await self._update(RETRY, entries, chosen=self._queue_id if to_this_queue else None)
+        """Make refused or waiting rows due now. Return their number.
+
+        For a task that Orbit has with other arguments, this accepts those.
+        """
+        changed = [entry for entry in entries if entry.reason == OTHER_ARGUMENTS]
+        others = [entry for entry in entries if entry.reason != OTHER_ARGUMENTS]
+        retried = await self._update(RETRY, others, chosen=self._queue_id if to_this_queue else None)
+        return retried + await self._update(ACCEPT, changed)
+
+    async def accept_other_arguments(self) -> None:
+        """Accept all tasks that Orbit has with other arguments than this queue's refused rows."""
+        work = partial(Transaction.execute, statement=ACCEPT_ALL, parameters={"queue_id": self._queue_id})
+        await self._lane.run(work, budget_s=CALL_TIMEOUT_S)
 
     async def discard(self, entries: Sequence[OutboxEntry]) -> int:
         return await self._update(DISCARD, entries)

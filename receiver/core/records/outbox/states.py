@@ -57,6 +57,12 @@ is empty, because nothing has kept the row from being submitted.
 ALREADY_DONE: Final = "a task with this key has succeeded earlier, and retention has removed it"
 """The `reason` of a row that the relay has discarded as a duplicate. Stored rows have it, so it may not change."""
 
+OTHER_ARGUMENTS: Final = (
+    "Orbit has this task with other arguments, as when a replay gives a row another id. It does not run again, and its"
+    " result is for those. If that result fits your rows, retry it by its key. Otherwise, discard it"
+)
+"""The `reason` of a refused row with a derived key. Its `task_id` is that task. Stored rows have this text."""
+
 LEASE_S: Final = 15
 """How long other relays leave claimed rows alone. A request to Orbit ends sooner."""
 CHECK_SHORTEST_S: Final = 1
@@ -85,9 +91,9 @@ stores although it is not valid UTF-8. We could not pass such a key back in a st
 DERIVED_PREFIX: Final = "de71bed0"
 """Marks a key as derived, even after it was stored in the outbox.
 
-If Orbit already has such a key with another payload, the row counts as submitted, and not as a conflict. The prefix has
-only hexadecimal digits, so that the key still has the format of an id. `django.tasks` hands it out as the id of the
-task's result.
+If Orbit already has such a key with another payload, an operator can accept that task for the row. The prefix has only
+hexadecimal digits, so that the key still has the format of an id. `django.tasks` hands it out as the id of the task's
+result.
 """
 _DERIVED_KEY: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
 _Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]

@@ -17,6 +17,7 @@ from receiver.core.records.outbox.states import (
     HAS_AFTER_KEYS,
     LEASE_S,
     MAY_EXIST,
+    OTHER_ARGUMENTS,
     REQUEST_TEXT,
     RowState,
 )
@@ -43,9 +44,24 @@ MARK_FAILED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = $state, reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
 )
+HOLD: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.REFUSED}', reason = '{OTHER_ARGUMENTS}',"
+    " chosen_queue_id = IF(queue_id = '', $own, chosen_queue_id),"
+    f" task_id = ELT(FIELD(operation_key, $keys), $task_ids), due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
+    f" AND state NOT IN ('{RowState.SUBMITTED}', '{RowState.DISCARDED}')"
+)
+"""Set aside the rows whose tasks Orbit has with other arguments."""
 
 # An operator decides, with a command or on the dashboard.
 
+_ACCEPTED: Final = f"SET state = '{RowState.SUBMITTED}', reason = NULL, due_at = UTC_TIMESTAMP(6)"
+_IS_HELD: Final = f"state = '{RowState.REFUSED}' AND reason = '{OTHER_ARGUMENTS}'"
+ACCEPT: Final = sql(f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) {_ACCEPTED} {WHERE_KEYS} AND {_IS_HELD}")
+"""Let Orbit's task stand for a row that HOLD has set aside."""
+ACCEPT_ALL: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (by_state) {_ACCEPTED} WHERE {_IS_HELD} AND queue_id IN ($queue_id, '')"
+    " AND COALESCE(chosen_queue_id, $queue_id) = $queue_id"
+)
 RETRY: Final = sql(
     "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6),"
     f" created_at = IF(state = '{RowState.REFUSED}', due_at, created_at),"

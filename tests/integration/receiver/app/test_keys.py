@@ -169,11 +169,10 @@ async def test_a_replay_after_a_restore_leads_to_the_same_tasks(application, sho
     variables = application.variables | {"RECEIVER_HANDLER": f"{__name__}:app"}
     (replay,) = await ran("replay --missing", variables=variables)
     assert replay.code == 0, replay
+    status, _ = await ran("status --json", "replay --missing --accept-other-arguments", variables=variables)
+    assert sorted(status.objects[0]["outbox_changed_keys"]) == sorted(before), "each had another payload"
     async with application.receiver(app):
-        after = await chained()
-    assert after == before
-    (status,) = await ran("status --json", variables=variables)
-    assert sorted(status.objects[0]["outbox_changed_keys"]) == sorted(after), "each had another payload"
+        assert await chained() == before
     assert len(await application.tasks()) == 15
 
 

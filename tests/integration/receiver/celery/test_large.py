@@ -167,7 +167,6 @@ async def test_a_replay_of_a_body_sends_no_large_task_again(shop, receiver, vari
         await receiver.sql(f"DELETE FROM {table}")
     replay = await ran.one("replay", "--all", variables=variables)
     assert (replay.code, await shop.sql(query), await lengths(shop)) == (0, sent, [MIB + 1])
-    assert not await shop.sql("SELECT 1 FROM receiver_state WHERE name = 'changed_tasks'")
 
 
 @pytest.mark.long

@@ -128,18 +128,18 @@ async def test_a_bonus_that_the_other_half_sends_in_the_replay_waits_for_a_perso
     assert all(row["operation_key"] in str(before.said) for row in held)
 
 
-async def test_status_names_the_steps_that_have_passed_on_another_number(shop, change_key):
+async def test_no_step_pays_the_order_that_has_got_its_number(shop, change_key):
     for number in range(20):
         await to_thread(chain(orders.create_numbered.s(f"order-{number}"), orders.pay_numbered.s(100 + number)).delay)
     async with shop.working():
         await shop.until_idle()
 
     await shop.lose("orders")  # the next numbers are other ones
+    await shop.sql("INSERT INTO orders (id, name) VALUES (1, 'stranger')")
     change_key()
-    replay, before, found, _, after = await ran(
-        "replay --missing", "status", "status --json", "dismiss", "status", variables=shop.variables
-    )
-    assert (replay.code, before.code, after.code) == (0, 1, 0)
+    replay, before, found = await ran("replay --missing", "status", "status --json", variables=shop.variables)
+    assert not any((await shop.column("paid")).values())
+    assert (replay.code, before.code) == (1, 1)
     keys = found.objects[0]["outbox_changed_keys"]
     assert len(keys) == 20
     assert all(f"{key} (celery.announce for orders.create_numbered)" in str(before.said) for key in keys)

@@ -119,17 +119,23 @@ async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_ala
 
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "notes"):
         await shop.sql(f"DELETE FROM {table}")
-    (replay,) = await ran("replay --missing", variables=variables | {"CELERY_JOBS_CHANGED": "7"})
-    assert replay.code == 0, replay
-    async with working(variables) as process:
+    _, status, accepted = await ran(
+        "replay --missing",
+        "status --json",
+        "replay --missing --accept-other-arguments",
+        variables=variables | {"CELERY_JOBS_CHANGED": "7"},
+    )
+    assert accepted.code == 0, accepted
+    async with working(variables):
         await eventually(
             lambda: shop.sql("SELECT state FROM receiver_outbox"),
             lambda rows: [row["state"] for row in rows] == ["submitted"] * 2 * len(numbers),
         )
-        (warning,) = await process.logged(message("replayed tasks had other payloads"))
     assert await shop.notes() == expected
     assert len(await ends(shop)) == 3 * len(numbers)
-    assert len(warning["keys"].split()) == 1, "only one task had other arguments, but all had other ids"
+    assert len(status.objects[0]["outbox_changed_keys"]) == 1, (
+        "only one task had other arguments, but all had other ids"
+    )
 
 
 @pytest.mark.parametrize(

@@ -114,10 +114,11 @@ async def test_the_next_replay_compares_what_an_interrupted_one_has_left(applica
 
 
 @pytest.mark.long
-async def test_other_arguments_are_reported_until_they_are_dismissed(application, run, first):
-    _, status, dismissed, after = await run("replay --missing", "status", "dismiss", "status", mails="7")
+async def test_a_task_with_other_arguments_is_only_retried_by_its_key(application, run, first):
+    *_, status = await run("replay --missing", "dismiss", "outbox retry --all", "status", mails="7")
     assert (status.code, f"{first} (mail)" in str(status.said)) == (1, True)
-    assert (dismissed.out, after.code) == ("dismissed=1\n", 0)
+    retried, after = await run(f"outbox retry {first}", "status")
+    assert (retried.out, after.code, await states(application)) == ("retried=1\n", 0, {first: "submitted"})
     assert await application.tasks() == sorted([first, "order"])
 
 
@@ -134,7 +135,9 @@ async def test_without_the_permission_to_ask_a_person_decides_and_the_relay_comp
 
     await run("outbox retry --all")
     async with application.receiver(app, ORBIT_TOKEN=token):
-        await application.all_submitted()
+        await application.until(**{first: "refused"})
     (status,) = await run("status --json")
     assert (status.code, status.objects[0]["outbox_changed_keys"]) == (1, [first])
+    await run("replay --missing --accept-other-arguments", ORBIT_TOKEN=token)
+    assert await states(application) == {first: "submitted"}
     assert await application.tasks() == sorted([first, "order"])
