@@ -23,7 +23,8 @@ async def give_up(
     """Discard an event. In the same transaction, write the task that reports this to Celery, if it needs one.
 
     `outcome` describes the exception of a body that has failed for the last time. It is None for an operator's discard.
-    Raises NotCommitted, also during a restore, and CommitUnconfirmed. Safe to cancel and to repeat.
+    Raises NotCommitted, also during a restore, CommitUnconfirmed, and InvalidRequest if the report needs Celery and
+    that is not installed. Safe to cancel and to repeat.
     """
     notice = failure_notice_row(event, outcome)
 

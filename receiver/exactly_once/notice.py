@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from orbit.mysql.statement import Statement
-from orbit.runtime.logs import get_logger
+from orbit.sdk.errors import InvalidRequest
 from receiver.core.handler import hand_backs
 from receiver.core.records.access import pyformat_sql
 from receiver.outbox.records.inserts import insert_for
@@ -21,16 +21,19 @@ from receiver.outbox.request import build_row, with_payload_comparison
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
-_log: Final = get_logger("receiver.quarantine.notice")  # users' filters know this name
-
 
 def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None) -> dict[str, Any] | None:
-    """Return the notice as a row for the outbox, or None if the event is not for the body of a Celery task."""
+    """Return the notice as a row for the outbox, or None if the event is not for the body of a Celery task.
+
+    Raises InvalidRequest if Celery is not installed.
+    """
     if hand_backs.handed_back_versions(event) not in hand_backs.CELERY_BODIES:
         return None
     if find_spec("celery") is None:
-        _log.warning("Celery not told of a discard", event_id=event.event_id, reason="Celery is not installed here")
-        return None
+        raise InvalidRequest(
+            f"discarding the result of task {event.task_id} here would leave it PENDING in Celery, without its"
+            " errbacks; discard it where Celery is installed"
+        )
     from receiver.celery import failures
     from receiver.celery.messages import conversion
 

@@ -13,6 +13,7 @@ its row. It is stored in the entry's row in `receiver_beat`, where `receiver sta
 from __future__ import annotations
 
 import heapq
+import time
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, NoReturn, Protocol
@@ -30,11 +31,13 @@ from receiver.celery.sending import writing
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
     from contextlib import AbstractContextManager
+    from datetime import datetime
 
     from receiver.celery.records.beat.entries import BeatWriter, EntryRow
 
 RECHECK_S: Final = 1.0
 
+_MAX_RESEND_PAUSE_S: Final = 60.0
 _HEAP_PRIORITY: Final = 5
 """The priority that Celery gives to every entry in its heap of upcoming runs."""
 
@@ -56,7 +59,15 @@ class Turn(Protocol):
 
 class DueRun(NamedTuple):
     runs_before: int
+    last_run_before: datetime
     entry_after: Any
+
+
+class _Resend(NamedTuple):
+    """The pause after a run that could not be sent. `until` is a time of the monotonic clock."""
+
+    pause_s: float
+    until: float
 
 
 class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no types
@@ -66,16 +77,20 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
     keep_removed_s: ClassVar[int]
     """How long the row of an entry is kept after the entry was removed from the schedule."""
 
+    _heap: list[Any] | None
     _reserved_run: DueRun | None = None
     """The run that `reserve` has advanced in memory, and that is not committed yet."""
     _postponed_event: Any = None
-    """The top of Celery's heap, if `is_due` has found an obstacle for it in this tick."""
+    """The top of Celery's heap, if `is_due` has postponed it in this tick."""
+    _unsent_entry: Any = None
+    """The entry whose run could not be sent in this tick."""
     _is_sending = False
     _send_error: BaseException | None = None
     """Why the run's task was not sent. `apply_async` keeps this, because Celery's `apply_entry` swallows the error."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._obstacles: dict[str, str | None] = {}
+        self._resends: dict[str, _Resend] = {}
         super().__init__(*arguments, **options)
 
     def _is_entry_row_locked(self, _entry: Any) -> bool:
@@ -89,6 +104,10 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         """Store the scheduler's own state for a run, and return the entry's new row for `receiver_beat`."""
         raise NotImplementedError
 
+    def _undo_reservation(self, run: DueRun) -> None:
+        """Make a run due again in memory. This changes the entry in place, because `tick` goes on with that object."""
+        run.entry_after.last_run_at, run.entry_after.total_run_count = run.last_run_before, run.runs_before
+
     def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterable[EntryRow]:
         """Restore the scheduler's state from the stored rows, and return a row for each of its current entries."""
         raise NotImplementedError
@@ -100,21 +119,26 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             # Before 5.7, Celery leaves an entry that is not due at the top of its heap, where it hides all others.
             heapq.heapreplace(self._heap, postponed._replace(time=self._when(postponed.entry, RECHECK_S)))
             pause_s = min(pause_s, RECHECK_S) if self._heap[0].entry is postponed.entry else 0
+        unsent, self._unsent_entry = self._unsent_entry, None
+        if unsent is not None and self._heap:  # Celery has put it back with the time of the run after this one
+            now = self._when(unsent, 0)
+            self._heap = sorted(event._replace(time=now) if event.entry is unsent else event for event in self._heap)
         self.turn.on_tick(max(pause_s or 0, 0))
         return pause_s
 
     def is_due(self, entry: Any) -> Any:
         """Like Celery's, but postpone an entry that cannot run, and store why. Celery would only log an exception."""
         obstacle = None
+        is_pausing = entry.name in self._resends and time.monotonic() < self._resends[entry.name].until
         try:
-            state = super().is_due(entry)
+            state = schedstate(is_due=False, next=RECHECK_S) if is_pausing else super().is_due(entry)
             if state[0] and self._is_entry_row_locked(entry):
                 obstacle, state = entries.LOCKED_ERROR, schedstate(is_due=False, next=RECHECK_S)
         except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
             if is_transient(error):
                 self.turn.end(f"the database has not said whether an entry is due: {class_name(error)}")
             obstacle, state = entries.invalid_schedule_error(error), schedstate(is_due=False, next=self.max_interval)
-        if obstacle is not None and self._heap:
+        if (is_pausing or obstacle is not None) and self._heap:
             self._postponed_event = self._heap[0]
         self._store_obstacle(entry.name, obstacle)
         return state
@@ -167,9 +191,9 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         return event_t(self._when(entry, 0 if is_due else pause_s), _HEAP_PRIORITY, entry)
 
     def reserve(self, entry: Any) -> Any:
-        runs_before = entry.total_run_count
+        runs_before, last_run_before = entry.total_run_count, entry.last_run_at
         entry_after = super().reserve(entry)
-        self._reserved_run = DueRun(runs_before, entry_after)
+        self._reserved_run = DueRun(runs_before, last_run_before, entry_after)
         return entry_after
 
     def apply_entry(self, entry: Any, *arguments: Any, **options: Any) -> None:
@@ -190,45 +214,53 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
     def _commit_reserved(self, send: Callable[[], Any]) -> Any:
         """Call `send`, and commit the tasks that it sends together with the reserved run.
 
-        If sending fails, the run is recorded with its error and without a task. As in Celery, it is skipped, so that it
-        blocks no other. A transient database error ends the turn instead, and the next turn reads what has committed.
+        If any of them cannot be sent, nothing commits, and the run stays due. A transient database error ends the turn,
+        and the next turn reads what has committed.
         """
         run, self._reserved_run = self._reserved_run, None
         if run is None:
             self.turn.end("the scheduler has sent an entry without reserving it")
-        result = None
         try:
             with self._checking_lease(self._transaction_of(run)) as writer:
                 with self._sending(), writing.capture_writes() as task_writes:
                     result = send()
                 for row, companion_writes in task_writes:
                     writer.write_task(row, companion_writes)
-                self._record_run(writer, run)
+                entries.write_row(writer, self.turn.scope, self._save_run(writer, run))
         except Exception as error:  # noqa: BLE001 - the application's scheduler can do anything
             if is_transient(error) or is_transient(self._send_error):
                 self.turn.end(f"the database has not confirmed a run: {class_name(error)}")
-            self._send_error = self._send_error or error
-            # Record the run without its task. If the first transaction has committed after all, `_require_run_count`
-            # finds a higher count than it expects, and ends the turn, so the run is not recorded twice.
-            with self._checking_lease(self._transaction_of(run)) as writer:
-                self._record_run(writer, run)
-        failure, self._send_error = self._send_error, None
-        if failure is not None:
-            reason = f"{class_name(failure)} at {line_of(failure)}"
-            _log.error("scheduled task not sent", entry=entries.display_name(run.entry_after.name), reason=reason)
+            failure, self._send_error = self._send_error or error, None
+            self._keep_due(run, failure)
+            return None
+        self._resends.pop(run.entry_after.name, None)
         return result
+
+    def _keep_due(self, run: DueRun, error: BaseException) -> None:
+        """Store why a run was not sent, and try it again after a pause, so that it blocks no other entry.
+
+        If its transaction has committed after all, `_require_run_count` ends the turn before the run is repeated.
+        """
+        name = run.entry_after.name
+        self._undo_reservation(run)
+        with self._checking_lease(self._transaction_of(run)) as writer:
+            entries.set_error(writer, self.turn.scope, name, class_name(error))
+        pause_s = min(2 * self._resends[name].pause_s, _MAX_RESEND_PAUSE_S) if name in self._resends else RECHECK_S
+        self._resends[name] = _Resend(pause_s, time.monotonic() + pause_s)
+        self._unsent_entry = run.entry_after
+        reason = f"{class_name(error)} at {line_of(error)}"
+        _log.error("scheduled task not sent", entry=entries.display_name(name), reason=reason, delay_s=pause_s)
 
     @contextmanager
     def _sending(self) -> Iterator[None]:
+        """Surround the code that sends a run, and raise the error in sending that it has swallowed."""
         self._is_sending = True
         try:
             yield
         finally:
             self._is_sending = False
-
-    def _record_run(self, writer: BeatWriter, run: DueRun) -> None:
-        error = None if self._send_error is None else class_name(self._send_error)
-        entries.write_row(writer, self.turn.scope, self._save_run(writer, run)._replace(error=error))
+        if self._send_error is not None:
+            raise self._send_error
 
     @contextmanager
     def _checking_lease(self, transaction: AbstractContextManager[BeatWriter]) -> Iterator[BeatWriter]:

@@ -84,7 +84,7 @@ def standalone_transaction() -> Iterator[BeatWriter]:
 def is_transient(error: BaseException | None) -> bool:
     """Whether an exception, or one of its causes, is an outage, a lock wait timeout or a deadlock.
 
-    Such an error says nothing about the scheduled run, which must not be skipped because of it.
+    Such an error says nothing about the scheduled run, so it does not count as that run's error.
     """
     while error is not None:
         is_database_error = any(base.__name__ in _DATABASE_ERRORS for base in type(error).__mro__)

@@ -229,6 +229,11 @@ class DjangoTableScheduler(CommittingScheduler):
         run.entry_after.save()
         return _make_row(run.entry_after.model)
 
+    def _undo_reservation(self, run: DueRun) -> None:
+        super()._undo_reservation(run)
+        model = run.entry_after.model
+        model.last_run_at, model.total_run_count = run.last_run_before, run.runs_before
+
     def _load_rows(self, _stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
         """Yield a row of `receiver_beat` for each enabled `PeriodicTask`.
 

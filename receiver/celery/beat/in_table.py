@@ -8,6 +8,7 @@ from __future__ import annotations
 import dbm
 import shelve
 from datetime import UTC
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.exceptions import class_name
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
 
     from receiver.celery.beat.committing import DueRun
     from receiver.celery.records.beat.entries import BeatWriter, EntryRow
+
+_FILE_SUFFIXES: Final = ("", ".db", ".dat", ".pag")
+"""Each kind of `dbm` has its own name for the file with the data."""
 
 _log: Final = get_logger(__name__)
 
@@ -59,13 +63,34 @@ class BeatTableScheduler(CommittingScheduler):
     def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
         known_rows = dict(stored)
         if all(row.is_removed for row in stored.values()):  # at most a separate `celery beat` has written some
-            known_rows = _read_schedule_file(getattr(self, "schedule_filename", None)) | known_rows
+            known_rows = self._read_schedule_file() | known_rows
         for entry in self.schedule.values():
             if (row := known_rows.get(entries.entry_id_of(entry.name))) is not None:
                 zone = entry.default_now().tzinfo
                 entry.last_run_at = row.last_run_at.replace(tzinfo=UTC).astimezone(zone) if zone else row.last_run_at
                 entry.total_run_count = row.runs
             yield _make_row(entry)._replace(error=_find_schedule_error(entry))
+
+    def _read_schedule_file(self) -> dict[str, EntryRow]:
+        """Return the entries in the file of `celery beat`, so that the very first leader resumes where that stopped.
+
+        If the file cannot be read, this ends the turn, because starting afresh would lose the runs that are due.
+        """
+        filename = str(getattr(self, "schedule_filename", None) or "")
+        if not filename or not any(_has_content(Path(filename + suffix)) for suffix in _FILE_SUFFIXES):
+            return {}
+        try:
+            # A `celery beat` that still runs has locked a file of gdbm, and "u" ignores that lock.
+            flags: Any = "ru" if dbm.whichdb(filename) == "dbm.gnu" else "r"
+            with shelve.open(filename, flags) as shelf:  # noqa: S301 - the application's own file, as Celery reads it
+                rows = [_make_row(entry) for entry in shelf.get("entries", {}).values()]
+        except Exception as error:  # noqa: BLE001 - unpickling can raise anything
+            self.turn.end(
+                f"the file {filename} of celery beat cannot be read ({class_name(error)}); make it readable, or delete"
+                " it to start all schedules afresh"
+            )
+        _log.info("file of celery beat read", file=filename, entries=len(rows))
+        return {row.entry_id: row for row in rows}
 
 
 def _find_schedule_error(entry: Any) -> str | None:
@@ -80,15 +105,8 @@ def _make_row(entry: Any) -> EntryRow:
     return entries.make_row(entry.name, entry.task, entry.schedule, entry.last_run_at, entry.total_run_count)
 
 
-def _read_schedule_file(filename: str | None) -> dict[str, EntryRow]:
-    """Return the entries in the file of `celery beat`, so that the very first leader resumes where that stopped."""
-    if not filename or dbm.whichdb(str(filename)) is None:
-        return {}
+def _has_content(path: Path) -> bool:
     try:
-        with shelve.open(str(filename), "r") as shelf:  # noqa: S301 - the application's own file, as Celery reads it
-            rows = [_make_row(entry) for entry in shelf["entries"].values()]
-    except Exception as error:  # noqa: BLE001 - unpickling can raise anything
-        _log.warning("file of celery beat not read", file=str(filename), reason=class_name(error))
-        return {}
-    _log.info("file of celery beat read", file=str(filename), entries=len(rows))
-    return {row.entry_id: row for row in rows}
+        return path.is_file() and path.stat().st_size > 0
+    except PermissionError:  # its folder is closed to this user, so nothing says that there is such a file
+        return False

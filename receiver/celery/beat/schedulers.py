@@ -48,7 +48,7 @@ def make_committing_class(scheduler: Any) -> type[CommittingScheduler]:
 def require_encryption_key(celery: Any) -> None:
     """Raise InvalidConfiguration if the app has encrypted tasks, but this worker has no encryption key.
 
-    Only one worker at a time runs the scheduler. If it were this one, the runs of those tasks would be skipped.
+    Only one worker at a time runs the scheduler. If it were this one, the runs of those tasks would have to wait.
     """
     needs_key = encrypted.has_encrypted_tasks(celery) or encrypted.has_encrypted_schedule_entries(celery)
     if needs_key and not configured_keys():

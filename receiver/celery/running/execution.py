@@ -12,13 +12,14 @@ from __future__ import annotations
 import os
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from celery import states
 from celery.app import trace
 from celery.exceptions import Reject, Retry, SoftTimeLimitExceeded, TimeLimitExceeded
 
-from orbit.sdk.errors import InvalidRequest
+from orbit.runtime.logs import get_logger
+from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.current import GaveWay
 from orbit.sdk.runner.handlers import Withdrawn, WorkerFailure
 from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
@@ -31,6 +32,7 @@ from receiver.celery.messages.conversion import (
     find_exactly_once_task,
     with_link_ids,
 )
+from receiver.celery.other_backends import plain_results
 from receiver.celery.sending import collecting
 from receiver.celery.sending.writing import build_rows, defer_successors, write
 from receiver.celery.tracer import errbacks, receipts
@@ -43,8 +45,27 @@ _REQUEUES_WITHOUT_PAUSE: Final = 10
 """A message that was requeued more often than this is delayed each further time, so that it cannot loop at full speed.
 """
 
+_log: Final = get_logger(__name__)
+
 
 class TaskExecution(TracedRun):
+    def refuse_plain_outcome(self, context: TaskContext) -> None:
+        """Raise WorkerFailure if the result backend would store the outcome in clear. Call it for an encrypted run."""
+        if plain_results.would_store_outcome(self._task, self._request_dict):
+            plain_results.remove_arguments(self._request_dict)
+            self._refuse(plain_results.refusal([self._task.name]), context)
+
+    def _refuse(self, error: InvalidConfiguration, context: TaskContext) -> NoReturn:
+        _log.error("task not run", reason=str(error))
+        self._fail_before_start(error, context)
+
+    def _fail_before_start(self, error: Exception, context: TaskContext) -> NoReturn:
+        key = context.key or context.task_id
+        self._assign_link_ids(steps.lineage_of(self._message, key))
+        with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
+            self._fail(error)
+        raise self._translate_failure(states.FAILURE, error) from error
+
     def require_concurrency_key(self, context: TaskContext) -> None:
         """Send the message again if it lacks its concurrency key, as from a sender that only knows the task's name.
 
@@ -58,10 +79,7 @@ class TaskExecution(TracedRun):
             if concurrency_key_of(celery, self._message) is None:
                 return
         except InvalidRequest as error:
-            self._assign_link_ids(steps.lineage_of(self._message, key))
-            with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
-                self._fail(error)
-            raise self._translate_failure(states.FAILURE, error) from error
+            self._fail_before_start(error, context)
         with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
             self._send_again(steps.lineage_of(self._message, key), has_run=False)
         # The task's history shows a requeue without details as a pause for a worker's shutdown, so give a reason.
@@ -70,6 +88,8 @@ class TaskExecution(TracedRun):
 
     def execute(self, context: TaskContext) -> object:
         """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
+        if self._tracer_error is not None:
+            self._refuse(self._tracer_error, context)
         task, request, conf = self._task, self._request, self._task.app.conf
         soft_limit_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())

@@ -75,6 +75,8 @@ class Handlers:
             # `effect_uncertain` does.
             redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
             execution = TaskExecution(task, message, redelivered=redelivered)
+            if encrypted.is_encrypted_run() and not isinstance(task.backend, backend.Backend):
+                execution.refuse_plain_outcome(context)
             execution.receive()
             execution.require_concurrency_key(context)
             # This must come after TaskExecution, which refuses a message whose content type the app does not accept.

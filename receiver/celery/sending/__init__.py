@@ -6,6 +6,7 @@ that store a large message. If `row` is None, there are only those statements. A
 writing         finds the transaction for a message, and writes it; start here
 joining         the public `joining(session)`, which makes tasks commit with a session of SQLAlchemy
 blocks          tracks which `with joining(...)` block the caller is in
+dependencies    recognises a block that a view of FastAPI could not see
 deferred        keeps a task until its session can write it
 pools           keeps senders from waiting for kombu's pools
 sessions        writes with the session or connection of `joining`

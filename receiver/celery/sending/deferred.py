@@ -35,7 +35,7 @@ from receiver.celery.sending import blocks, sessions, uncommitted
 from receiver.core.handler.current import CURRENT_CALL
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     from sqlalchemy import Connection
     from sqlalchemy.engine import ExceptionContext
@@ -100,6 +100,7 @@ class _TransactionState:
 _BY_SESSION: Final[WeakKeyDictionary[Session, _TransactionState]] = WeakKeyDictionary()
 _BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_TransactionState]]] = WeakKeyDictionary()
 """`_on_error` needs the states by connection, because its event names no session."""
+_UNCONFIRMED: Final[WeakKeyDictionary[Session, list[blocks.SentTask]]] = WeakKeyDictionary()
 
 
 def send(session: Any, task: blocks.SentTask) -> None:
@@ -152,9 +153,23 @@ def is_closing(session: Session) -> bool:
     return (state := _find_state(session)) is not None and state.is_closing
 
 
-def log_unconfirmed(tasks: Iterable[blocks.SentTask], error: BaseException) -> None:
+def keep_unconfirmed(session: Session, tasks: Sequence[blocks.SentTask], error: BaseException) -> None:
+    """Leave tasks to the session's `close()`, because nobody can catch the error with which they have failed."""
+    _UNCONFIRMED.setdefault(session, []).extend(tasks)
     names = ", ".join(sorted({task.name for task in tasks if task.name}))
-    _standard_log.error("The outbox has not confirmed %s: %s", names, type(error).__name__)
+    _standard_log.warning(
+        "The outbox has not confirmed %s: %s. Closing the session tries again.", names, type(error).__name__
+    )
+
+
+def has_unconfirmed(session: Session) -> bool:
+    return session in _UNCONFIRMED
+
+
+def commit_unconfirmed(session: Session) -> None:
+    """Raises SQLAlchemy's errors. If a task has committed after all, its key keeps it from being sent twice."""
+    if tasks := _UNCONFIRMED.pop(session, None):
+        sessions.commit_after_transaction(session, {}, [(task.row, task.before) for task in tasks])
 
 
 def _find_state(session: Any) -> _TransactionState | None:
@@ -213,13 +228,13 @@ def _write_waiting(session: Session, state: _TransactionState) -> None:
 def _commit_late_tasks(session: Session, state: _TransactionState) -> None:
     """Commit the tasks that other coroutines have sent after `before_commit`, too late for the session's transaction.
 
-    An error is only logged. If it were raised, the application would believe that its own COMMIT had failed.
+    If an error were raised here, the application would believe that its own COMMIT had failed.
     """
     while tasks := _tasks_in(state.waiting):
         try:
             sessions.commit_after_transaction(session, state.connections, [(task.row, task.before) for task in tasks])
         except SQLAlchemyError as error:
-            log_unconfirmed(tasks, error)
+            keep_unconfirmed(session, tasks, error)
         for _ in tasks:
             state.waiting.popleft()
 

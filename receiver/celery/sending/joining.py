@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import sys
 from asyncio import CancelledError
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import scoped_session
 
-from receiver.celery.sending import blocks, deferred, leftovers, pools
+from receiver.celery.sending import blocks, deferred, dependencies, leftovers, pools
 from receiver.core.handler.current import CURRENT_CALL
 
 if TYPE_CHECKING:
@@ -22,6 +23,11 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_PLAIN_DEPENDENCY_MESSAGE: Final = (
+    "a view cannot see joining() around the `yield` of a plain `def` dependency, so its tasks would commit at once,"
+    " even if the request fails. Use joining() in an `async def` dependency, which also serves plain views and blocking"
+    " sessions."
+)
 _DIFFERENT_CONTEXTS_MESSAGE: Final = (
     "joining() began and ended in different contexts, as in a plain `def` dependency of FastAPI. The view could not"
     " join the session, so any task that it has sent was committed at once. Use joining() in an `async def`"
@@ -61,6 +67,8 @@ class _Joining:
         self._session = session
 
     def __enter__(self) -> None:
+        if dependencies.outlives_its_context(sys._getframe(1)):  # noqa: SLF001 - documented
+            raise TypeError(_PLAIN_DEPENDENCY_MESSAGE)
         self._block = blocks.Block(_make_session_finder(self._session), blocks.current_block())
         self._token = blocks.INNERMOST.set(self._block)
         if CURRENT_CALL.get() is None:

@@ -158,7 +158,7 @@ def _send_beside(session: Session) -> None:
     try:
         sessions.commit_after_transaction(session, {}, [(task.row, task.before) for task in waiting])
     except BaseException as error:
-        deferred.log_unconfirmed(waiting, error)
+        deferred.keep_unconfirmed(session, waiting, error)
         if not isinstance(error, Exception):
             raise
 
@@ -181,6 +181,8 @@ def _wrap_close(original: Callable[..., None]) -> Callable[..., None]:
                 _commit(self, tasks)
         finally:
             original(self)
+        if isinstance(self, Session):
+            deferred.commit_unconfirmed(self)
 
     return close
 
@@ -199,6 +201,8 @@ def _wrap_async_close(original: Callable[..., Any]) -> Callable[..., Any]:
         await original(self, *exit_arguments)
         if pending := [task for task, owner in _in_background.copy().items() if owner is session]:
             await asyncio.wait(pending)
+        if deferred.has_unconfirmed(session):
+            await greenlet_spawn(deferred.commit_unconfirmed, session)
 
     return close
 

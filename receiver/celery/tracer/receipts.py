@@ -120,8 +120,7 @@ def enforce_attempt_stops(tracer: Callable[..., object]) -> None:
     also records. If the task catches that and returns, the tracer would store a success and send the next steps. So the
     tracer's call of the task's function is wrapped, to raise the recorded exception again.
 
-    If a library has wrapped the tracer so that this call cannot be found, this only warns. The runner then still raises
-    the stop, but only after Celery has seen the task's own outcome.
+    Raises InvalidConfiguration if a library has wrapped the tracer so that this call cannot be found.
     """
     wrap_task_function(tracer, _call_in_attempt)
 

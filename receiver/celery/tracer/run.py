@@ -19,6 +19,7 @@ from celery.worker.state import revoked
 from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.task_logs import rename_task
+from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.handlers import Withdrawn, WorkerCancelled, WorkerFailure
 from receiver.app.retries import TASK_RAISED
 from receiver.celery.messages import envelope, first_sent, large, steps
@@ -53,6 +54,8 @@ class TracedRun:
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
         self._task, self._message = task, message
         self._should_requeue = False
+        self._tracer_error: InvalidConfiguration | None = None
+        """Why the task's own tracer must not be used. Announcements and `exactly_once` bodies do not need it."""
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
             message_copy = envelope.with_defaults(message)
@@ -80,8 +83,12 @@ class TracedRun:
             tracer = trace.build_tracer(
                 task.name, task, hostname=TracedRun.hostname, app=task.app, Info=FailureNotingTraceInfo
             )
-            enforce_attempt_stops(tracer)
-            task.__trace__ = tracer
+            try:
+                enforce_attempt_stops(tracer)
+            except InvalidConfiguration as error:
+                self._tracer_error = error
+            else:
+                task.__trace__ = tracer
 
     def _on_reject(self, _logger: object, _errors: object, requeue: bool) -> None:
         self._should_requeue = requeue

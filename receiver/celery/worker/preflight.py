@@ -10,15 +10,13 @@ from kombu.exceptions import OperationalError
 
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
-from orbit.sdk.errors import InvalidConfiguration
 from receiver.celery.control import peers
 from receiver.celery.messages.encrypted import option_of
+from receiver.celery.other_backends import plain_results
 from receiver.celery.sending.refused import NotOffered
 from receiver.encryption.keys import encrypts_all
 
 _MAX_WORKERS_NAMED: Final = 10
-_MAX_TASKS_NAMED: Final = 10
-_PLAIN_RESULTS_SETTING: Final = "receiver_accept_plain_results"
 NEWEST_TESTED: Final = (5, 7)
 """The package has no upper bound for Celery, so that it never holds back a security update. But it uses private names
 of Celery and kombu, which can change with each new series."""
@@ -35,15 +33,10 @@ def warn_if_untested() -> None:
 
 def refuse_plain_results(celery: Any) -> None:
     """Raise InvalidConfiguration if an encrypted task stores its outcome. Call it if the backend is not ours."""
-    if celery.conf.get(_PLAIN_RESULTS_SETTING) is True:
+    if plain_results.are_accepted(celery):
         return
     if names := sorted(name for name, task in celery.tasks.items() if _stores_secret_outcome(task)):
-        raise InvalidConfiguration(
-            f"your result backend would store the values and exceptions of encrypted tasks in clear, and with"
-            f" result_extended their arguments: {', '.join(names[:_MAX_TASKS_NAMED])}. Use the result_backend"
-            " receiver.celery:Backend, or give these tasks ignore_result=True without store_errors_even_if_ignored. If"
-            f" none of that is secret, add {_PLAIN_RESULTS_SETTING} = True to Celery's settings"
-        )
+        raise plain_results.refusal(names)
 
 
 def _stores_secret_outcome(task: Any) -> bool:

@@ -31,7 +31,7 @@ MAX_ENTRIES: Final = 1000
 
 _OBSTACLE_PREFIX: Final = "the entry "
 """The column `error` has two kinds of text. One with this prefix says why the entry cannot run, and is cleared once
-it can. Any other is the class of the exception with which the last run could not be sent."""
+it can. Any other is the class of the exception with which the due run could not be sent."""
 LOCKED_ERROR: Final = f"{_OBSTACLE_PREFIX}is locked by another transaction"
 
 _MAX_TEXT_LENGTH: Final = 255
@@ -103,7 +103,7 @@ class BeatEntry(NamedTuple):
     last_run_at: datetime | None
     runs: int
     error: str | None
-    """The class of the exception, if the last run could not be sent, or what keeps the entry from running."""
+    """The class of the exception, if the due run could not be sent, or what keeps the entry from running."""
 
 
 def entry_id_of(name: str) -> str:

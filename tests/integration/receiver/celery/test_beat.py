@@ -72,6 +72,22 @@ async def test_a_run_that_cannot_be_sent_is_loud_and_blocks_no_other_and_no_argu
     assert jobs.SECRET not in str(entries)
 
 
+async def test_a_run_that_cannot_be_sent_stays_due(team, tmp_path):
+    async with team.worker("often fragile") as worker:
+        await team.goes_on()
+        await stop(worker)
+    await team.sql("UPDATE receiver_beat SET last_run_at = last_run_at - INTERVAL 61 MINUTE WHERE name = 'fragile'")
+    (tmp_path / "broken").touch()
+    async with team.worker("often fragile") as worker:
+        await worker.logged(message("scheduled task not sent"))
+        assert await team.runs("fragile") == 0
+        (tmp_path / "broken").unlink()
+        await eventually(lambda: team.runs("fragile"))
+        await team.goes_on()
+    assert (await team.runs("fragile"), (await team.entries())["fragile"]["error"]) == (1, None)
+    assert not any(map(GAVE_UP, worker.log))
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("entry", "fault"),
@@ -187,6 +203,17 @@ async def test_the_first_turn_goes_on_from_the_file_of_celery_beat(team, tmp_pat
             await team.goes_on()
             await stop(worker)
         assert await team.runs("hourly") == 1
+
+
+@pytest.mark.parametrize("name", ["schedule", pytest.param("schedule.dat", marks=pytest.mark.long)])
+async def test_no_schedule_starts_afresh_beside_a_file_that_cannot_be_read(team, tmp_path, name):
+    (tmp_path / name).write_text("this is no database")
+    async with team.worker("often", beat_schedule_filename=str(tmp_path / "schedule")) as worker:
+        (line, *_) = await worker.logged(GAVE_UP)
+        assert ("delete" in line["reason"], await team.entries()) == (True, {})
+        await eventually(team.holder, lambda holder: holder["failure"] == line["reason"])
+        (tmp_path / name).unlink()
+        await team.goes_on()
 
 
 @pytest.mark.parametrize("first", [pytest.param("worker", marks=pytest.mark.long), "beat"])

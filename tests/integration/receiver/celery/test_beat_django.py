@@ -174,7 +174,9 @@ async def test_an_entry_that_cannot_be_sent_is_loud_and_blocks_no_other(team):
     async with team.worker() as worker:
         await worker.logged(message("scheduled task not sent"), count=2)
         await team.goes_on()
-    assert (await team.entries())["broken"]["error"] == "TypeError"
+        assert (await team.entries())["broken"]["error"] == "TypeError"
+        row = await team.own_row("broken")
+    assert (row["total_run_count"], row["last_run_at"]) == (0, None)
 
 
 async def test_the_default_scheduler_works_with_django_too(team):

@@ -11,12 +11,18 @@ import pytest
 from celery import chain, chord
 
 from receiver.testing import run_tasks
+from tests.support.checkout import ROOT
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 MODULE = "tests.support.receiver.celery_apps.exactly_once_jobs"
+WITHOUT_CELERY = f"""
+import runpy, sys
+sys.modules["celery"] = None
+runpy.run_path("{ROOT}/cmd/receiver", run_name="__main__")
+"""
 
 
 @pytest.fixture
@@ -130,6 +136,23 @@ async def test_a_body_follows_celerys_count_and_countdown_and_then_fails_for_cel
     await ran("replay --missing", variables=variables)
     assert len(journal(jobs, "try patient")) > len(patient_tries), "the replay has not run"
     assert journal(jobs, "try spent") == tries
+
+
+@pytest.mark.long
+async def test_a_process_without_celery_refuses_to_discard_a_body(jobs, variables, tmp_path):
+    (tmp_path / "without_celery.py").write_text(WITHOUT_CELERY)
+    elsewhere = variables | {"PYTHONPATH": f"{ROOT}:{tmp_path}"}
+    del elsewhere["RECEIVER_HANDLER"]
+    defect = await to_thread(jobs.flaky.delay, "defect", 0, 2)
+    async with working(variables):
+        (entry,) = await eventually(lambda: quarantined(variables))
+        command = ("quarantine", "discard", entry["delivery_id"])
+        async with ReceiverProcess(*command, variables=elsewhere, module="without_celery") as process:
+            assert (await process.ended())[0] != 0
+        assert "Celery is installed" in " ".join(process.noise)
+        await ran(" ".join(command), variables=variables)
+        await ready(defect)
+    assert type(defect.result).__name__ == "Discarded"
 
 
 @pytest.mark.long

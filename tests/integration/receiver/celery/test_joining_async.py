@@ -5,7 +5,7 @@ import asyncio
 import gc
 from asyncio import to_thread
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import copy_context
 from threading import Barrier
 
@@ -21,7 +21,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from receiver.celery import joining
 from receiver.outbox.dsn_connections import DSNConnections
-from tests.support.processes.waiting import DEADLINE_S
+from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 from tests.support.receiver.fixtures.manual_examples import engine_of
 
@@ -106,22 +106,86 @@ async def test_more_senders_than_producers_commit_in_run_sync(site, engine):
     assert await ran(site) == list(range(25))
 
 
-async def test_a_plain_dependency_keeps_its_order_and_logs_the_form_that_joins(site, shop, engine, caplog):
-    def database():
-        with Session(engine_of(shop.run_dsn)) as session, session.begin(), joining(session):
+async def post_with(dependency, view):
+    api, session = FastAPI(), Depends(dependency)
+    api.post("/")(lambda session=session: view(session))
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://shop") as client:
+        return (await client.post("/")).status_code
+
+
+@pytest.mark.parametrize("form", ["direct", "helper"])
+async def test_a_block_around_the_yield_of_a_plain_dependency_is_refused_before_the_view(site, shop, form):
+    def direct():
+        with Session(engine_of(shop.run_dsn)) as session, joining(session), session.begin():
+            try:
+                yield session
+            finally:
+                session.flush()
+
+    def helper():
+        with contextmanager(direct)() as session:
             yield session
 
-    api, dependency = FastAPI(), Depends(database)
+    with pytest.raises(TypeError, match="async def"):
+        await post_with({"direct": direct, "helper": helper}[form], lambda _: site.echo.delay(1).id)
+    assert await ran(site) == []
 
-    @api.post("/")
-    def order(session=dependency):
-        session.add(Order(id=1))
-        site.echo.delay(1)
 
-    async with httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://shop") as client:
-        assert (await client.post("/")).status_code == 200
-    assert (await orders(shop), await ran(site)) == ([1], [1])
+async def test_a_plain_dependency_and_a_plain_view_can_have_blocks_of_their_own(site, shop, caplog):
+    @contextmanager
+    def unit_of_work(session):
+        with session.begin(), joining(session):
+            yield
+
+    def database():
+        with Session(engine_of(shop.run_dsn)) as session:
+            with session.begin(), joining(session):
+                site.echo.delay(1)
+            with unit_of_work(session):
+                site.echo.delay(2)
+            yield session
+
+    def view(session):
+        with unit_of_work(session):
+            site.echo.delay(3)
+
+    assert (await post_with(database, view), await ran(site), logged(caplog)) == (200, [1, 2, 3], [])
+
+
+@pytest.mark.long
+async def test_a_plain_dependency_that_hides_its_block_in_an_exit_stack_logs_an_error(site, shop, caplog):
+    def database():
+        with Session(engine_of(shop.run_dsn)) as session, ExitStack() as stack:
+            stack.enter_context(joining(session))
+            yield session
+
+    assert await post_with(database, lambda _: site.echo.delay(1).id) == 200
     assert ["`async def` dependency" in message for message in logged(caplog)] == [True]
+
+
+@pytest.mark.parametrize("moment", ["during the commit", "after the commit"])
+@pytest.mark.parametrize("recovers", [True, pytest.param(False, marks=pytest.mark.long)])
+async def test_closing_sends_or_raises_for_a_task_whose_error_nobody_could_catch(
+    site, shop, engine, caplog, moment, recovers
+):
+    await shop.sql("CREATE TRIGGER refuse BEFORE INSERT ON receiver_outbox FOR EACH ROW SIGNAL SQLSTATE '45000'")
+    session, loop = AsyncSession(engine), asyncio.get_running_loop()
+    try:
+        with joining(session):
+            session.add(Order(id=1))
+            if moment == "during the commit":
+                event.listen(engine.sync_engine, "commit", lambda _: loop.call_soon(site.echo.delay, 1), once=True)
+            await session.commit()
+            if moment == "after the commit":
+                site.echo.delay(1)
+        await eventually(lambda: to_thread(logged, caplog))
+        if not recovers:
+            with pytest.raises(DBAPIError):
+                await session.close()
+    finally:
+        await shop.sql("DROP TRIGGER refuse")
+    await session.close()
+    assert (await orders(shop), await ran(site)) == ([1], [1] if recovers else [])
 
 
 @pytest.mark.parametrize("kind", ["blocking", pytest.param("async", marks=pytest.mark.long)])

@@ -6,6 +6,7 @@ BEAT_JOBS_ENTRIES names the entries.
 import os
 import time
 from ast import literal_eval
+from pathlib import Path
 
 from celery import Celery, beat, chord, signals
 from celery.schedules import crontab, schedule
@@ -50,6 +51,11 @@ def due_at():
     return f"due at {OnTheSecond.second}"
 
 
+def argument_or_error():
+    if Path(os.environ["BEAT_FAULTS"], "broken").exists():
+        raise KeyError(SECRET)
+
+
 APRIL_31 = crontab(month_of_year=4)
 APRIL_31.day_of_month = {31}  # since 5.7, Celery's constructor refuses this date
 
@@ -58,6 +64,7 @@ ENTRIES = {
     "apart": {"task": "jobs.apart", "schedule": EVERY_S},
     "on-the-second": {"task": "jobs.hourly", "schedule": OnTheSecond(1), "args": [beat.BeatLazyFunc(due_at)]},
     "hourly": {"task": "jobs.hourly", "schedule": 3600},
+    "fragile": {"task": "jobs.hourly", "schedule": 3600, "args": [beat.BeatLazyFunc(argument_or_error)]},
     "secret": {"task": "jobs.often", "schedule": EVERY_S, "args": [SECRET]},
     "april-31": {"task": "jobs.hourly", "schedule": APRIL_31},
     "unsendable": {"task": "jobs.often", "schedule": EVERY_S, "args": [object()]},

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from receiver.celery.tracer.closure import wrap_task_function
 from receiver.core.setup import StartRefused, patches
 
 pytestmark = pytest.mark.lowest
@@ -24,10 +23,10 @@ def libraries(monkeypatch):
         import_module(patch.target.partition(":")[0])
 
 
-def reported(action=patches.check_patches):
+def reported():
     patches.report_missed.cache_clear()
     with capture_logs() as lines:
-        action()
+        patches.check_patches()
     return [(line["event"], line["target"]) for line in lines]
 
 
@@ -62,11 +61,3 @@ def test_unreadable_code_does_not_pass(monkeypatch, tmp_path):
     name = "celery.app.autoretry"
     monkeypatch.setattr(sys.modules[name], "__spec__", spec_from_file_location(name, tmp_path / "gone.py"))
     assert reported() == [("patch not checked", f"{name}:_orig_run")]
-
-
-def test_a_hidden_tracer_is_reported_once():
-    def wrap_two_tracers():
-        wrap_task_function(lambda: None, print)
-        wrap_task_function(lambda: None, print)
-
-    assert reported(wrap_two_tracers) == [("patch misses its target", patches.TRACER_FUNCTION.target)]
