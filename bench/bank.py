@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from bench.harness.idle import cpu_ticks, idle_share
 from bench.harness.requests import counts, latencies, tail
 from bench.harness.rounds import Sample
-from bench.harness.wallets import REQUESTS_PER_S, WALLETS, audit
+from bench.harness.wallets import AMOUNT, REQUESTS_PER_S, WALLETS, audit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
@@ -52,7 +52,10 @@ class Bank:
         self._wallets = f"{orbit.sandbox.receiver_dsn.database}.wallets"
         self._ledger = f"{orbit.sandbox.receiver_dsn.database}.ledger"
         self._wallet_count = 0
-        orbit.sql(f"CREATE TABLE {self._wallets} (id INT PRIMARY KEY, balance BIGINT NOT NULL DEFAULT 0)")
+        orbit.sql(
+            f"CREATE TABLE {self._wallets}"
+            " (id INT PRIMARY KEY, balance BIGINT NOT NULL DEFAULT 0, earned BIGINT NOT NULL DEFAULT 0)"
+        )
         # A unique key on the task would hide a result that is applied twice.
         orbit.sql(
             f"CREATE TABLE {self._ledger}"
@@ -90,9 +93,15 @@ class Bank:
         each_ms = {process: ms / results for process, ms in cpu_ms.items()}
         return Sample({"events/s": results / seconds} | latencies(requests), each_ms, facts, tail(requests))
 
+    def audit_earnings(self, results: int) -> None:
+        """Raise RuntimeError if one of so many results, which read `earned` and write it back, has lost its update."""
+        ((earned,),) = self._orbit.sql(f"SELECT SUM(earned) FROM {self._wallets}")
+        if earned != results * AMOUNT:
+            raise RuntimeError(f"{results} results have earned {earned}, and not {AMOUNT} each")
+
     def _reset(self, wallet_count: int) -> None:
         self._orbit.sql(f"TRUNCATE {self._ledger}")
-        self._orbit.sql(f"UPDATE {self._wallets} SET balance = 0 WHERE balance <> 0")
+        self._orbit.sql(f"UPDATE {self._wallets} SET balance = 0, earned = 0 WHERE balance <> 0 OR earned <> 0")
         if missing := list(range(self._wallet_count, wallet_count)):
             self._orbit.sql(
                 f"INSERT INTO {self._wallets} (id)"

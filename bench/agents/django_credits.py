@@ -5,7 +5,7 @@ import os
 import django
 from django.db import models
 
-from bench.harness.wallets import AMOUNT, WALLETS, WALLETS_VARIABLE
+from bench.harness.wallets import AMOUNT, WALLETS, WALLETS_VARIABLE, LedgerRow
 from orbit.protocol.events.event import Event
 from receiver import SyncTransaction
 
@@ -17,6 +17,7 @@ class Wallet(models.Model):  # type: ignore[misc]  # - Django ships no types
     """A row that the application also uses."""
 
     balance = models.BigIntegerField()
+    earned = models.BigIntegerField()
 
     class Meta:
         app_label = "bench"
@@ -40,7 +41,7 @@ def on_result(_transaction: SyncTransaction, event: Event) -> None:
     credit(wallets.entry(event.task_id))
 
 
-def credit(entry: dict[str, str | int]) -> None:
+def credit(entry: LedgerRow) -> None:
     """The plain inbox calls this too."""
     Wallet.objects.filter(id=entry["wallet"]).update(balance=models.F("balance") + AMOUNT)
     Entry.objects.create(**entry)

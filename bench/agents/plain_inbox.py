@@ -7,7 +7,7 @@ import os
 import sys
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from sqlalchemy import URL, text
 from sqlalchemy.ext.asyncio import create_async_engine
@@ -16,7 +16,7 @@ from bench.agents.inbox import LANES, NAME, arguments, make_events
 from bench.events import QUEUE
 from bench.harness.agent import serve
 from bench.harness.arrivals import arrivals
-from bench.harness.wallets import CREDIT, RECORD, WALLETS
+from bench.harness.wallets import CREDIT, RECORD, WALLETS, LedgerRow
 from bench.harness.work import side_by_side, timed
 from orbit.mysql.dsn import DSN
 from receiver.core.inbox.record import record_of
@@ -24,8 +24,23 @@ from receiver.core.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
 
 STATEMENTS: Final = text(CREDIT), text(RECORD)
 
-Rows = tuple[list[Any], list[Any], dict[str, str | int]]
-"""One result's values for the inbox, the view and the ledger."""
+
+class Rows(NamedTuple):
+    """One result's values for the inbox, the view and the ledger."""
+
+    inbox: list[Any]
+    view: list[Any]
+    entry: LedgerRow
+
+
+def make_backlog(count: int, wallets: str) -> list[Rows]:
+    """Make so many results, with their digests."""
+    backlog = []
+    for event in make_events(count, 0, 0):
+        record = record_of(event, consumer_name=NAME, queue_id=QUEUE)
+        entry = WALLETS[wallets].entry(event.task_id)
+        backlog.append(Rows(arguments(INSERT_INBOX, record.inbox), arguments(ADVANCE_VIEW, record.view), entry))
+    return backlog
 
 
 def _store_with_django(rows: Rows) -> None:
@@ -48,13 +63,8 @@ async def main(dsn: DSN, library: str) -> None:
     backlog: list[Rows] = []
 
     async def prepare(count: int, wallets: str) -> dict[str, Any]:
-        backlog.clear()
-        events = make_events(count, 0, 0)
-        for event in events:
-            record = record_of(event, consumer_name=NAME, queue_id=QUEUE)
-            entry = WALLETS[wallets].entry(event.task_id)
-            backlog.append((arguments(INSERT_INBOX, record.inbox), arguments(ADVANCE_VIEW, record.view), entry))
-        return {"task_ids": [event.task_id for event in events]}
+        backlog[:] = make_backlog(count, wallets)
+        return {"task_ids": [rows.entry["task_id"] for rows in backlog]}
 
     async def store_one(rows: Rows) -> None:
         inbox, view, entry = rows

@@ -11,6 +11,7 @@ NAMES: Final = (
     "pipeline",
     "backlog",
     "shared_rows",
+    "reading",
     "ordinary_day",
     "first_time",
     "webhook",

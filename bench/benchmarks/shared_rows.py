@@ -97,19 +97,23 @@ def measure(run: Run) -> None:
             with running_receiver(orbit, producer, case.receivers, **settings) as receiver:
                 receiver.until_consuming()
                 proxy.call("delay", seconds=case.round_trip_s)
-                ours = _sampler(run, bank, case, partial(_backlog_of_receiver, receiver))
-                plain = _sampler(run, bank, case, partial(_plain_backlog, plain_inbox, case))
+                ours = sampler(run, bank, case.transferred, partial(backlog_of_receiver, receiver))
+                plain = sampler(run, bank, case.transferred, partial(_plain_backlog, plain_inbox, case))
                 run.compare(name, Side("receiver", partial(_with_memory, receiver, ours)), Side(case.library, plain))
 
 
-def _sampler(run: Run, bank: Bank, case: Case, gather: Callable[[int], Backlog]) -> Callable[[], Sample]:
+def sampler(
+    run: Run, bank: Bank, wallets: str, gather: Callable[[int], Backlog], requests: int = LEAST_REQUESTS
+) -> Callable[[], Sample]:
+    """Return a function that measures one side while the application uses these wallets, after a first warm-up."""
+
     @cache
     def warm_inbox() -> Inbox:
         inbox = Inbox(gather)
-        bank.sample(case.transferred, inbox, run.scaled(WARM_UP_REQUESTS))
+        bank.sample(wallets, inbox, run.scaled(WARM_UP_REQUESTS))
         return inbox
 
-    return lambda: bank.sample(case.transferred, warm_inbox(), run.scaled(LEAST_REQUESTS))
+    return lambda: bank.sample(wallets, warm_inbox(), run.scaled(requests))
 
 
 def _with_memory(receiver: Receiver, measure_once: Callable[[], Sample]) -> Sample:
@@ -117,7 +121,8 @@ def _with_memory(receiver: Receiver, measure_once: Callable[[], Sample]) -> Samp
     return replace(sample, values={**sample.values, "peak MiB": receiver.peak_mib()})
 
 
-def _backlog_of_receiver(receiver: Receiver, count: int) -> Backlog:
+def backlog_of_receiver(receiver: Receiver, count: int) -> Backlog:
+    """Let so many results wait for a paused subscription."""
     total = len(receiver.committed) + count
     receiver.gather(count)
 

@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import accumulate
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -18,6 +18,8 @@ AMOUNT: Final = 5
 """What each result credits."""
 CREDIT: Final = "UPDATE wallets SET balance = balance + :amount WHERE id = :wallet"
 RECORD: Final = "INSERT INTO ledger (task_id, wallet, amount) VALUES (:task_id, :wallet, :amount)"
+
+LedgerRow: TypeAlias = dict[str, str | int]
 
 
 @dataclass(frozen=True)
@@ -38,7 +40,7 @@ class Wallets:
         digest = hashlib.blake2b(task_id.encode(), digest_size=4).digest()
         return self.at(int.from_bytes(digest) / 2**32)
 
-    def entry(self, task_id: str) -> dict[str, str | int]:
+    def entry(self, task_id: str) -> LedgerRow:
         """Return the ledger's row for a task's result."""
         return {"task_id": task_id, "wallet": self.of(task_id), "amount": AMOUNT}
 
