@@ -33,7 +33,7 @@ transaction        what the function gets: SQLAlchemy's connection and session, 
 scope              the state of one call, from its beginning to the transaction's outcome
 engine             creates SQLAlchemy's engine, connection and session, which refuse to end the transaction
 statements         runs what `execute`, `execute_later` and `fetch` are given
-plain_text         queues the usual statement of `execute_later` without a SQLAlchemy connection
+plain_text         runs or queues the usual statement without a SQLAlchemy connection
 dbapi              the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
 cursor             that connection's cursor, which fills in parameters
 pipeline           sends the statements of all calls in a transaction, joined where they can share a round trip

@@ -28,11 +28,11 @@ def on_error(context: ExceptionContext) -> None:
         _make_statement_failed(context.sqlalchemy_exception)
 
 
-def as_sqlalchemy_error(error: Exception, sql: str) -> Exception:
+def as_sqlalchemy_error(error: Exception, sql: str, values: tuple[object, ...] | None = None) -> Exception:
     """Return what SQLAlchemy would have raised for a driver's error. Any other exception stays as it is."""
     if not isinstance(error, Error):
         return error
-    wrapped: Exception = _make_statement_failed(DBAPIError.instance(sql[:QUOTED_CHARACTERS], None, error, Error))
+    wrapped: Exception = _make_statement_failed(DBAPIError.instance(sql[:QUOTED_CHARACTERS], values, error, Error))
     return wrapped
 
 

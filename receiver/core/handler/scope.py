@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import cached_property
 from operator import attrgetter
@@ -34,7 +34,7 @@ from receiver.core.handler.engine import create_connection, create_engine, creat
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.joining import Join, JoinBlock
 from receiver.core.handler.origin import Origin
-from receiver.core.handler.plain_text import try_to_queue
+from receiver.core.handler.plain_text import PlainText, as_plain_text
 from receiver.core.handler.queued import Owner, Queued
 from receiver.core.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.core.handler.threads import HandlerThread
@@ -178,7 +178,11 @@ class CallScope:
         }
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> int:
-        return self._run(execute_statement, statement, parameters)
+        with self._running():
+            if (text := self._as_plain_text(statement, parameters)) is not None:
+                count: int = text.run(self.dbapi).rowcount
+                return count
+            return execute_statement(self._connection, statement, parameters)
 
     def execute_later(self, statement: str | Executable, parameters: Parameters, *, must_match: bool) -> None:
         self.dbapi.cancel_if_overdue()
@@ -186,10 +190,9 @@ class CallScope:
         try:
             if sessions := self._sessions:
                 self._autoflush.flush_without_waiting(sessions, queued)
-            # Without a connection, nobody listens to its statements.
-            if "_connection" in vars(self) or not try_to_queue(
-                self.dbapi, self.engine.dialect, statement, parameters, queued
-            ):
+            if (text := self._as_plain_text(statement, parameters)) is not None:
+                text.queue(self.dbapi, queued)
+            else:
                 queue_statement(self._connection, statement, parameters, queued, must_match=must_match)
         except Exception as error:
             if isinstance(getattr(error, "orig", error), MissingGreenlet):
@@ -200,13 +203,21 @@ class CallScope:
             raise
 
     def fetch(self, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:
-        return self._run(fetch_rows, statement, parameters)
+        with self._running():
+            if (text := self._as_plain_text(statement, parameters)) is not None:
+                return list(text.run(self.dbapi).fetchall())
+            return fetch_rows(self._connection, statement, parameters)
 
-    def _run(self, run: Callable[..., T], statement: str | Executable, parameters: Parameters) -> T:
+    def _as_plain_text(self, statement: str | Executable, parameters: Parameters) -> PlainText | None:
+        # Without a connection, nobody listens to its statements.
+        return None if "_connection" in vars(self) else as_plain_text(self.engine.dialect, statement, parameters)
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
         if sessions := self._sessions:
             self._autoflush.flush(sessions)
         try:
-            return run(self._connection, statement, parameters)
+            yield
         except DBAPIError as error:
             # The handler may catch this error, but unless a savepoint is open, the event must fail all the same.
             if not self._connection.in_nested_transaction():
