@@ -2,7 +2,8 @@
 
 The rules for batches are:
 
-1. Events that arrive during a transaction go together. With a handler, the size of batches follows its speed.
+1. Events that arrive during a transaction go together. With a handler, the size of batches follows its speed. Calls
+   that await their statements only wait while no transaction is free, because each makes its batch take longer.
 2. The events of one task and its manual retries are stored one after the other, in the order in which they arrived.
 3. An event has a low priority if it was tried before, must run alone, or has a type that the handler does not know.
    Such events share no transaction with the others, and get at most half of the transactions. They get all while they
@@ -139,6 +140,8 @@ class WaitingEntries:
 
     def has_enough_for_batch(self) -> bool:
         first = self._entries[0]
+        if first.function is not None and not (first.function.batch or self._sizer.only_queues(first.event)):
+            return True
         if len(self._entries) >= min(first.largest_batch, self._full_batch(first), LIMITS.enough):
             return True
         # The size counts twice, as in `take_batch`.
