@@ -65,6 +65,8 @@ the user to the place in the program that starts the `Receiver`."""
 
 MAX_TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
+MAX_SPARE_TRANSACTIONS: Final = 2
+"""How many more may be open whose calls have returned. The fence and COMMIT take about a third of a short call's."""
 DEFAULT_EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
 """The default connection limit with an embedded Orbit: nine for the receiver, and the rest for the node.
 
@@ -143,6 +145,13 @@ class ConsumeSettings(Settings):
         Each also needs a connection for reading. With fewer, readers and writers would keep closing each other's.
         """
         return min(MAX_TRANSACTIONS, self.allowance.most // 2)
+
+    @property
+    def spare_transactions(self) -> int:
+        """How many more can be finishing; see `InboxQueue`. A task of `exactly_once` keeps its slot until COMMIT."""
+        if self.max_concurrent_calls is not None:
+            return 0
+        return min(MAX_SPARE_TRANSACTIONS, self.allowance.most // 2 - self.transactions)
 
     @property
     def store_arguments(self) -> dict[str, Any]:

@@ -41,8 +41,9 @@ async def open_database(settings: ConsumeSettings) -> AsyncIterator[Database]:
     admission = Admission(settings, require_fence=fence.require, check_server=fence.check_server)
     # The lanes share `hosts`, so that they agree on the primary server, and run the same checks on it.
     hosts = Hosts(dsn.hosts, admit=admission.admit_connection, guard=fence.guard)
+    transactions = settings.transactions + settings.spare_transactions
     async with (
-        LanePool(dsn, settings.transactions, name="receiver", hosts=hosts, allowance=allowance) as lanes,
+        LanePool(dsn, transactions, name="receiver", hosts=hosts, allowance=allowance) as lanes,
         Lane(dsn, name="receiver-probe", hosts=hosts, allowance=allowance) as probe_lane,
         Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as quarantine_lane,
     ):

@@ -62,6 +62,7 @@ async def open_event_path(
     queue = InboxQueue(
         store,
         concurrent_transactions(settings),
+        spare_transactions=settings.spare_transactions,
         batch_size=settings.batch_size,
         draining=draining,
         find_discarded=None if settings.inbox_only else quarantine.discarded_among,

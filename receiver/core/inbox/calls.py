@@ -184,6 +184,8 @@ class HandlerCalls:
     A wait for the turn, of up to `patience_s`, moves the deadline. With `waits_first`, the handler is only called once
     the transaction has the turn for itself. With `shares_first`, the transaction tries to share the turn when it opens.
     That is cheaper than a wait, but also covers what the calls do before their statements.
+
+    `on_returned` is called when `handle` has succeeded.
     """
 
     def __init__(
@@ -204,6 +206,7 @@ class HandlerCalls:
         self.waits_first = waits_first
         self._shares_first = shares_first
         self._has_shared_turn = False
+        self.on_returned: Callable[[], object] = lambda: None
         self._clock = CallClock(patience_s)
         self._now = self._clock.now
         self._created_at = self._now()
@@ -365,6 +368,7 @@ class HandlerCalls:
                         await self._call(transaction, call_events, statements)
                         if flushes and statements.queued_count:
                             await self._flush(statements)
+        self.on_returned()
 
     def _are_separable(self, events_by_call: Sequence[Sequence[Event]]) -> bool:
         """A replay can divide the events of one batch function into several calls, which the queue cannot foresee."""

@@ -89,6 +89,9 @@ class Observer(Protocol):
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers keep to `capacity`. Use it with `async with`.
 
+    A call with its own transaction frees its place when it returns, so that the next one need not wait for its fence
+    and COMMIT. Up to `spare_transactions` can be finishing in that way.
+
     When `draining` is set, running transactions finish unless their turn comes too late, and events that wait are
     released. The events that `find_discarded` names are not stored.
     """
@@ -98,6 +101,7 @@ class InboxQueue:
         store: Store,
         transactions: int = 1,
         *,
+        spare_transactions: int = 0,
         batch_size: int | None = None,
         budget_s: float = STORE_TIMEOUT_S,
         draining: asyncio.Event | None = None,
@@ -113,6 +117,8 @@ class InboxQueue:
         self._jitter = jitter
         self._store = store
         self._transactions = 1 if in_order else transactions
+        self._spare_transactions = spare_transactions
+        self._finishing: set[asyncio.Task[list[Verdict]]] = set()
         self._observer = observer
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
@@ -247,7 +253,7 @@ class InboxQueue:
         """Unless `overdue`, a small batch waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), self.clock.now()
         stagger_s = 0.0
-        while self._waiting and not self._closed and len(self._running) < self._transactions:
+        while self._waiting and not self._closed and self._has_free_place():
             if self._running and not overdue and not self._waiting.has_enough_for_batch():
                 break
             if stagger_s := self._waiting.seconds_to_stagger(self._running.values(), now):
@@ -260,10 +266,20 @@ class InboxQueue:
             task.add_done_callback(partial(self._on_transaction_done, now))
             if calls is not None:
                 self._calls[task] = calls
+                if self._spare_transactions and self._habit_of(batch[0]) is Habit.OWN_TRANSACTION:
+                    calls.on_returned = partial(self._free_place, task)
             self._running[task] = batch
             self.tally.count(len(batch))
         if self._waiting and self._timer is None:
             self._timer = loop.call_later(stagger_s or LIMITS.patience_s, self._on_timer)
+
+    def _has_free_place(self) -> bool:
+        return len(self._running) < self._transactions + min(len(self._finishing), self._spare_transactions)
+
+    def _free_place(self, task: asyncio.Task[list[Verdict]]) -> None:
+        self._finishing.add(task)
+        # After this transaction has sent its next statement, because it holds the user's rows meanwhile.
+        asyncio.get_running_loop().call_soon(self._start_transactions)
 
     def _on_timer(self) -> None:
         self._timer = None
@@ -306,6 +322,7 @@ class InboxQueue:
 
     def _on_transaction_done(self, started_at: float, task: asyncio.Task[list[Verdict]]) -> None:
         batch, calls = self._running.pop(task), self._calls.pop(task, None)
+        self._finishing.discard(task)
         error: Exception | None = None
         try:
             results = [TryResult(verdict) for verdict in task.result()]

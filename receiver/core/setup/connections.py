@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from receiver.core.settings import ConsumeSettings
 
-USUAL_CONNECTIONS: Final = 11
+USUAL_CONNECTIONS: Final = 13
 """The most connections that a receiver opens without RECEIVER_MAX_CONNECTIONS, a web page, or a replay of old results.
 """
 
