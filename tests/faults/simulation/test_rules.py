@@ -3,6 +3,7 @@
 All times are simulated, so the figures are the same on every machine.
 """
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -15,6 +16,7 @@ QUEUEING = Function("queueing", Style.QUEUEING)
 BATCH = Function("batch", Style.BATCH)
 SLOW = Function("slow", call_s=0.2)
 READING = Function("reading", reads=True)
+NAMED = Function("named", has_own_transaction=True)
 
 
 def run(results, faults=(), **options):
@@ -233,3 +235,26 @@ def test_many_types_of_task_share_batches(style):
 
 def test_a_batch_function_that_is_too_slow_for_a_batch_is_never_repeated():
     assert run([Result(task, Function(style=Style.BATCH, call_s=1.5)) for task in range(20)]).calls.total() == 20
+
+
+def test_the_next_call_begins_while_a_transaction_commits():
+    def seconds_for_backlog(spare_transactions):
+        results = [Result(task, NAMED, rows=[task]) for task in range(200)]
+        history = run(results, round_trip_s=0.02, spare_transactions=spare_transactions)
+        return max(history.latencies_s.values())
+
+    assert seconds_for_backlog(2) < 0.85 * seconds_for_backlog(0)
+
+
+def test_no_more_calls_run_at_once_for_that():
+    slow = replace(NAMED, call_s=1)
+    latencies_s = run([Result(task, slow) for task in range(16)]).latencies_s
+    assert max(latencies_s.values()) > 16 / Scenario.transactions
+
+
+def test_a_call_that_awaits_its_statements_waits_for_no_company():
+    random = Random(0)
+    results = [Result(task, at=random.uniform(0, 3), rows=[task]) for task in range(500)]
+    latencies_s = run(results, round_trip_s=0.002).latencies_s
+    (alone_s,) = run([Result(0, rows=[0])], round_trip_s=0.002).latencies_s.values()
+    assert percentile(list(latencies_s.values()), 50) < alone_s

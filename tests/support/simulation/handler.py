@@ -28,7 +28,10 @@ class Functions:
         return result.function
 
     def habit_of(self, event):
-        return Habit.ALONE if self.function_for(event).reads else Habit.SHARES
+        function = self.function_for(event)
+        if function.reads:
+            return Habit.ALONE
+        return Habit.OWN_TRANSACTION if function.has_own_transaction else Habit.SHARES
 
     async def statements_of(self, transaction):
         transaction.pipeline = transaction.pipeline or Pipeline(transaction)

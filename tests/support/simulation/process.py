@@ -48,6 +48,7 @@ class Process:
         self._queue = InboxQueue(
             self._store,
             scenario.transactions,
+            spare_transactions=scenario.spare_transactions,
             batch_size=scenario.batch_size,
             draining=self._draining,
             find_discarded=self._find_discarded,

@@ -30,6 +30,8 @@ class Function:
     """Whether a batch function writes all its rows with one statement, instead of a list."""
     reads: bool = False
     """Whether its calls run alone. The model has no shared locks, so they only wait for each other."""
+    has_own_transaction: bool = False
+    """Whether its calls run beside others, but share no transaction, like those with a `lock` or an ORM."""
 
     @property
     def batch(self):
@@ -120,6 +122,7 @@ class Scenario:
     """From a free place in a receiver, or from a new result, to its delivery."""
     receivers: int = 2
     transactions: int = 4
+    spare_transactions: int = 2
     batch_size: int | None = None
     seed: int = 0
 
@@ -135,6 +138,8 @@ def draw_scenario(seed):
     results = _draw_results(random, rows)
     if seed % 5 == 0:
         results = [replace(result, function=_reading(result.function)) for result in results]
+    elif seed % 5 == 1:
+        results = [replace(result, function=_with_own_transaction(result.function)) for result in results]
     troubles = random.sample(list(Trouble), random.randint(1, 4))
     return Scenario(
         results,
@@ -150,6 +155,11 @@ def draw_scenario(seed):
 def _reading(function):
     """Results with the same function must get the same object."""
     return function and replace(function, reads=function.style is not Style.QUEUEING)
+
+
+@cache
+def _with_own_transaction(function):
+    return function and replace(function, has_own_transaction=function.style is Style.PLAIN)
 
 
 def _draw_results(random, rows):
