@@ -14,5 +14,6 @@ subscription   finds and checks the subscription
 services       the watch for restores, retention, monitoring, and the services of features
 leases         logs at the start how many results another receiver still holds
 early_retry    retries failed events ahead of their backoff, once the cause may be fixed
+standby        leaves deliveries to other receivers while the handler only fails here
 demo           the command `receiver demo`
 """

@@ -11,6 +11,7 @@ from orbit.sdk import EventConsumer, OrbitClient
 from orbit.sdk.events.handling import SetHandler
 from receiver.core.consume.database import Database
 from receiver.core.consume.deliveries import DeliveryHandler
+from receiver.core.consume.standby import Standby
 from receiver.core.handler.router import has_batches
 from receiver.core.inbox.capacity import MAX_CAPACITY
 from receiver.core.inbox.queue import InboxQueue
@@ -43,6 +44,7 @@ class EventPath(NamedTuple):
     quarantine: Quarantine
     quarantine_writer: QuarantineWriter
     tally: Tally
+    standby: Standby
 
 
 @asynccontextmanager
@@ -69,6 +71,7 @@ async def open_event_path(
         observer=observer,
     )
     tally = Tally()
+    standby = Standby(tally, store.has_stored_within)
     delivery_handler = DeliveryHandler(
         queue,
         tally,
@@ -80,14 +83,16 @@ async def open_event_path(
     consumer = EventConsumer(
         client,
         settings.subscription_id,
-        SetHandler(delivery_handler, MAX_CAPACITY, MAX_IN_FLIGHT_BYTES, queue.capacity),
+        SetHandler(
+            delivery_handler, MAX_CAPACITY, MAX_IN_FLIGHT_BYTES, lambda: min(queue.capacity(), standby.capacity)
+        ),
         concurrency=_max_in_flight(settings.handler),
         prefetch=0,
         renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
         on_invalid=delivery_handler.invalid,
     )
     async with queue, quarantine_writer.running():
-        yield EventPath(consumer, queue, store, quarantine, quarantine_writer, tally)
+        yield EventPath(consumer, queue, store, quarantine, quarantine_writer, tally, standby)
 
 
 def concurrent_transactions(settings: ConsumeSettings) -> int:

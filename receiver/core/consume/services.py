@@ -110,6 +110,7 @@ class Services:
         loops += [
             self._early_retry.run(embedded=settings.embedded, is_held_back=lambda: bool(self._loss_watch.holds_back)),
             self._early_retry.follow_requests(self.draining),
+            path.standby.run(self._pause_or_resume),
             keep_recording_mistakes(settings.mistakes, lanes, settings.scope),
             *(loop for service in self.monitor.services for loop in service.loops()),
             fence.follow_storing(lanes),
@@ -137,7 +138,7 @@ class Services:
             await self._loss_watch.close()
 
     def _pause_or_resume(self) -> None:
-        if self._path.queue.health.outage or self._loss_watch.holds_back:
+        if self._path.queue.health.outage or self._loss_watch.holds_back or self._path.standby.is_paused:
             self._path.consumer.pause()
         else:
             self._path.consumer.resume()

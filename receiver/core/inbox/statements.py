@@ -135,6 +135,15 @@ SELECT_MANY: Final = compile_statement(
     .with_hint(receiver_inbox, "FORCE INDEX (PRIMARY)", "mysql")
 )
 
+SELECT_RECENT: Final = compile_statement(
+    select(literal_column("1"))
+    .where(
+        same(receiver_inbox, "consumer_name", "queue_id"),
+        receiver_inbox.c.accepted_at > func.timestampadd(literal_column("MICROSECOND"), bindparam("offset"), _NOW),
+    )
+    .limit(literal_column("1"))
+)
+
 SELECT_VERSIONS: Final = compile_statement(
     select(_views.task_id, _views.task_version, _views.last_event_id, _views.state)
     .where(

@@ -33,6 +33,7 @@ from receiver.core.inbox.statements import (
     NOT_NEWER,
     SELECT_EARLIER_VERSIONS,
     SELECT_MANY,
+    SELECT_RECENT,
     SELECT_VERSIONS,
     WAIT_FOR_INSERT,
 )
@@ -412,6 +413,11 @@ class Store:
         """
         scope = {**self.scope, "event_ids": [*event_ids] or [""]}
         return {row[0] for row in await self._lane.read(lambda tx: tx.fetch(SELECT_MANY, scope), budget_s=budget_s)}
+
+    async def has_stored_within(self, seconds: float) -> bool:
+        """Return whether any process has stored an event so recently. Raises NotCommitted. Safe to cancel."""
+        parameters = {**self.scope, "offset": -round(seconds * 1_000_000)}
+        return bool(await self._lane.read(lambda tx: tx.fetch(SELECT_RECENT, parameters), budget_s=STORE_TIMEOUT_S))
 
     @staticmethod
     def _seconds_left(deadline: float) -> float:

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -104,6 +105,7 @@ class Tally:
         """For how many new events the handler has failed since an event last updated a view."""
         self._last_failure = "", 0.0
         """The cause of the handler's last failure, and its time by `time.monotonic()`."""
+        self._failing_changed = asyncio.Event()
 
     def count(self, outcome: Outcome, events: int = 1) -> None:
         """Count events."""
@@ -134,6 +136,11 @@ class Tally:
             cause if self._failures_in_a_row >= FAILURE_THRESHOLD and time.monotonic() - at < FAILURE_EXPIRY_S else None
         )
 
+    async def until_failing_changes(self) -> None:
+        """Wait until a handler that counts as failing has failed or worked since the last wait. Safe to cancel."""
+        await self._failing_changed.wait()
+        self._failing_changed.clear()
+
     def record_handler_failure(self, cause: str, *, new: bool) -> None:
         """Record a failure of the handler.
 
@@ -142,6 +149,8 @@ class Tally:
         """
         self._last_failure = cause, time.monotonic()
         self._failures_in_a_row += new
+        if self._failures_in_a_row >= FAILURE_THRESHOLD:
+            self._failing_changed.set()
         if new and self._failures_in_a_row == FAILURE_THRESHOLD:
             # "Every event" overstates it, as only the last few are known. But users' alerts match this text.
             _log.error(
@@ -164,4 +173,5 @@ class Tally:
                 if self._failures_in_a_row >= FAILURE_THRESHOLD:
                     # This too overstates it, as only one event is known to have succeeded.
                     _log.info("handler works again", todo=_OTHERS_MAY_FAIL)
+                    self._failing_changed.set()
                 self._failures_in_a_row = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 from tests.support.receiver.handlers import shop_handler
@@ -21,3 +22,9 @@ async def on_result(transaction: Transaction, event: Event) -> None:
         if other:
             raise ValueError
         raise KeyError
+
+
+async def with_variable(transaction: Transaction, event: Event) -> None:
+    """Also fail at once in a process that lacks SHOP_NAME."""
+    assert os.environ["SHOP_NAME"]
+    await on_result(transaction, event)
