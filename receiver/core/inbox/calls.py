@@ -177,7 +177,7 @@ def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerF
 class HandlerCalls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
-    In a short try (see `queue`), `short_s` gives the time that the handler has for an event. `took_s` is the time of
+    In a short try (see `queue`), `short_s` gives the time that the handler has for a call. `took_s` is the time of
     the calls that have succeeded. `current` has the events of the call that is running or has failed, be it by a
     statement that it had queued.
 
@@ -194,7 +194,7 @@ class HandlerCalls:
         deadline: float,
         *,
         batched: bool = False,
-        short_s: Callable[[Event], float] | None = None,
+        short_s: Callable[[Sequence[Event]], float] | None = None,
         patience_s: float = LONGEST_WAIT_S,
         waits_first: bool = False,
         shares_first: bool = False,
@@ -359,7 +359,7 @@ class HandlerCalls:
                     started_at = self._now()
                     self._allowed_s = end - started_at
                     if self._short_s is not None:
-                        self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
+                        self._allowed_s = min(self._allowed_s, self._short_s(call_events))
                         limit.reschedule(self._clock.to_loop_time(started_at + self._allowed_s))
                     statements.deadline = started_at + self._allowed_s
                     # A short try must find out whose statement waits, so it shares no round trip.

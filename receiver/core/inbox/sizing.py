@@ -160,10 +160,11 @@ class BatchSizer:
         """Whether the latest call for such an event took less than a batch may hold its locks."""
         return 0 < self._cost_of(event).each_s < HOLD_TARGET_S
 
-    def short_try_s(self, event: Event) -> float:
-        """Return the time after which the call for an event is unusually long."""
-        cost = self._cost_of(event)
-        return max(SHORT_TRY_S, SHORT_TRY_FACTOR * (cost.base_s + cost.each_s))
+    def short_try_s(self, events: Sequence[Event]) -> float:
+        """Return the time after which the call for these events is unusually long."""
+        costs = [self._cost_of(event) for event in events]
+        usual_s = max(cost.base_s for cost in costs) + sum(cost.each_s for cost in costs)
+        return max(SHORT_TRY_S, SHORT_TRY_FACTOR * usual_s)
 
     def update(self, calls: HandlerCalls, error: Exception | None) -> None:
         if error is None and calls.spans:

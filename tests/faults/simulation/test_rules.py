@@ -42,6 +42,13 @@ def test_short_tries_reach_the_results_that_a_small_capacity_has_left_in_orbit()
     assert longest_latency_s([Result(task, at=1) for task in range(100)], beside_locked=200) < 8
 
 
+def test_the_halves_of_a_blocked_batch_do_not_wait_for_the_limit_again():
+    earlier = [Result(1000 + task, BATCH) for task in range(200)]
+    results = [Result(task, BATCH, at=1, rows=[task]) for task in range(32)]
+    latencies_s = run(earlier + results, [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=[0])]).latencies_s
+    assert max(latencies_s[result.event_id] for result in results[1:]) < 2.5
+
+
 def test_a_result_that_comes_long_after_a_hanging_one_gets_its_whole_time():
     history = run([Result(0), Result(1, at=1, flaw=Flaw.CALL_HANGS), Result(2, at=15, extra_s=1)])
     assert history.calls["t2v1"] == 1

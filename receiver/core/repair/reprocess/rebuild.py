@@ -103,7 +103,7 @@ class Rebuild(ReprocessRun):
 
     def _new_calls(self) -> HandlerCalls:
         deadline = asyncio.get_running_loop().time() + LONGEST_STEP_S
-        return HandlerCalls(self._handler, deadline, short_s=lambda _: BUDGET_S)
+        return HandlerCalls(self._handler, deadline, short_s=lambda events: BUDGET_S * len(events))
 
     async def _advance(self, calls: HandlerCalls, tx: Transaction, position: Position) -> None:
         hold = self._require_own(await self._lock_hold(tx))
