@@ -4,7 +4,7 @@ What one receiver holds, no other can get, and if it is killed, each of these de
 hold enough to stay busy while Orbit sends more. So its capacity is the sum of
 
 - two full batches for each transaction: one that runs, and one that is ready;
-- what it has got done in the last HORIZON_S. In a quick backlog, this doubles with each round trip to Orbit.
+- what it gets done in HORIZON_S, at the speed of its latest transactions.
 
 The clock only runs during transactions, so a receiver remembers its speed while it is idle.
 """
@@ -21,6 +21,8 @@ MAX_CAPACITY: Final = 768
 """Three of the largest batches: one that arrives, one in a transaction, and one being acknowledged."""
 
 _ROUNDS: Final = 2
+_SHORTEST_SAMPLE_S: Final = HORIZON_S / 64
+"""Less work counts as if it had taken so long. A new receiver's first deliveries can then earn it full batches."""
 
 
 class _Work(NamedTuple):
@@ -51,7 +53,7 @@ class Capacity:
         while self._is_spare(self._recent[0]):
             self._count(self._recent.popleft(), -1)
         full_batch = self._events / self._batches
-        done = self._events * HORIZON_S / max(self._seconds, HORIZON_S)
+        done = self._events * HORIZON_S / max(self._seconds, _SHORTEST_SAMPLE_S)
         # Each change is a message to Orbit, so the capacity only halves and doubles.
         doublings = math.floor(math.log2(full_batch + done / self._least))
         self.deliveries = min(self._least << max(0, doublings), MAX_CAPACITY)
