@@ -11,6 +11,7 @@ that wait begins and ends, so the calls' clock can stand still for it.
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import deque
 from dataclasses import dataclass, replace
@@ -93,7 +94,7 @@ class Pipeline:
         """How the turn is locked, or will be with the next statement. `has_turn` says that MySQL has granted it."""
         self.has_turn = False
         self.first_sent_at: float | None = None
-        self.bulk_s = 0.0
+        self.bulk_s = self.unanswered_s = 0.0
         self.deadline = math.inf
         self._is_all_bulk = True
         self._guard = StatementGuard(application.sql_mode)
@@ -232,7 +233,11 @@ class Pipeline:
         sent_at, is_first = self.clock.now(), self.first_sent_at is None
         if is_first and users:
             self.first_sent_at = sent_at
-        await self.transaction.run_several_as_application(texts, take_answer)
+        try:
+            await self.transaction.run_several_as_application(texts, take_answer)
+        except asyncio.CancelledError:
+            self.unanswered_s = self.clock.now() - sent_at
+            raise
         if users:
             self._is_all_bulk &= len(users) == 1 and (is_first or users[0].is_multirow)
             if self._is_all_bulk:

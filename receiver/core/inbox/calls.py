@@ -93,6 +93,8 @@ class Statements(Protocol):
     first_sent_at: float | None
     bulk_s: float
     """The time of the first statement and of the multi-row INSERTs that follow it, or 0 if it shared its round trip."""
+    unanswered_s: float
+    """How long a round trip had lasted when it was cancelled, or 0."""
     deadline: float
     """The clock's time at which the running call is cancelled, for a call that queues statements and never waits."""
 
@@ -215,6 +217,7 @@ class HandlerCalls:
         self._session: HandlerSession | None = None
         self._overrun: BaseException | None = None
         """The exception that ended a call at its time limit, or None."""
+        self._was_unanswered = False
         self._waiting: list[Any] = []
         self._undoable = self._must_run_alone = self._is_batch = False
         self.current: Sequence[Event] = ()
@@ -412,6 +415,7 @@ class HandlerCalls:
             self.current = statements.suspects or events
             if limit.expired():
                 self._overrun = statements.locate_timeout(error)
+                self._was_unanswered = statements.unanswered_s > self._allowed_s / 2
             raise
         finally:
             took_s = self._now() - started_at
@@ -430,6 +434,11 @@ class HandlerCalls:
     @property
     def has_reached_batch_limit(self) -> bool:
         return self._overrun is not None and self._limit_s == BATCH_LIMIT_S and self._short_s is None
+
+    @property
+    def may_have_met_lock(self) -> bool:
+        """Whether a call for several events has spent most of the batch's limit on a round trip that did not end."""
+        return self.has_reached_batch_limit and len(self.current) > 1 and self._was_unanswered
 
     def was_stuck(self, error: Exception) -> bool:
         """Whether the failed call was stuck: it has hit MySQL's lock timeout, or has run out of time.

@@ -372,7 +372,7 @@ class InboxQueue:
             for entry in (*batch, *self._waiting):
                 # A sole suspect is the stuck event itself, and not one of those behind it.
                 entry.short_try = self._may_cut_short(entry) and suspects != {entry.event.event_id}
-        elif calls is not None and calls.has_reached_batch_limit and len(suspects) > 1:
+        elif calls is not None and calls.may_have_met_lock:
             # Each half of a batch function's events would otherwise wait for the limit again.
             for entry in batch:
                 entry.short_try = self._may_cut_short(entry)

@@ -43,10 +43,15 @@ def test_short_tries_reach_the_results_that_a_small_capacity_has_left_in_orbit()
 
 
 def test_the_halves_of_a_blocked_batch_do_not_wait_for_the_limit_again():
-    earlier = [Result(1000 + task, BATCH) for task in range(200)]
-    results = [Result(task, BATCH, at=1, rows=[task]) for task in range(32)]
-    latencies_s = run(earlier + results, [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=[0])]).latencies_s
-    assert max(latencies_s[result.event_id] for result in results[1:]) < 2.5
+    earlier = [Result(1000 + task, BATCH) for task in range(500)]
+    results = [Result(task, BATCH, at=1, rows=[task]) for task in range(100)]
+    latencies_s = run(earlier + results, [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=[95])]).latencies_s
+    assert max(latencies_s[result.event_id] for result in results if result.task != 95) < 2
+
+
+def test_a_new_receiver_takes_a_burst_in_few_round_trips_to_orbit():
+    results = [Result(task, BATCH, at=1, rows=[task]) for task in range(1000)]
+    assert max(run(results, delivery_s=0.1).latencies_s.values()) < 0.4
 
 
 def test_a_result_that_comes_long_after_a_hanging_one_gets_its_whole_time():

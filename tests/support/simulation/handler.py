@@ -82,7 +82,7 @@ class Pipeline:
     def __init__(self, transaction):
         self._transaction = transaction
         self.first_sent_at = None
-        self.bulk_s = 0.0
+        self.bulk_s = self.unanswered_s = 0.0
         self.suspects = ()
         self._needs_turn = self.has_turn = False
         self.queued = []
@@ -123,11 +123,14 @@ class Pipeline:
 
     async def send(self, steps, events):
         queued, self.queued = self.queued, []
+        sent_at = now()
         if self.first_sent_at is None:
-            self.first_sent_at = now()
+            self.first_sent_at = sent_at
         try:
             await self._transaction.run_as_application([step for step, _ in queued] + steps)
         except (StatementFailed, asyncio.CancelledError) as error:
+            if isinstance(error, asyncio.CancelledError):
+                self.unanswered_s = now() - sent_at
             if self._transaction.answered < len(queued):
                 _, self.suspects = queued[self._transaction.answered]
             if isinstance(error, StatementFailed) and not error.kind.is_transient:
