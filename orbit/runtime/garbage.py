@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import gc
+from contextvars import Context
 from typing import Final
 
 _YOUNG_OBJECTS: Final = 10_000
 _ROUNDS: Final = 20
+_MAX_UNCOLLECTED_BYTES: Final = 4 * 1024 * 1024
 
 
 def collect_less_often() -> None:
@@ -19,3 +21,17 @@ def collect_less_often() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(_YOUNG_OBJECTS, _ROUNDS, _ROUNDS)
+
+
+class CollectionBySize:
+    """Runs the collector after so many bytes. Python only counts objects, and a few can hold on to large texts."""
+
+    def __init__(self) -> None:
+        self._uncollected_bytes = 0
+
+    def add(self, size: int) -> None:
+        """Count about so many bytes that a reference cycle will keep after their use."""
+        self._uncollected_bytes += size
+        if self._uncollected_bytes > _MAX_UNCOLLECTED_BYTES:
+            self._uncollected_bytes = 0
+            Context().run(gc.collect)  # finalizers must not see the caller's context variables

@@ -31,8 +31,9 @@ if TYPE_CHECKING:
 MAX_IN_FLIGHT_UNBATCHED: Final = 256
 """The limit instead of MAX_CAPACITY if the handler is called once for each event. That is slower, so the rest of the
 subscription's window is left to other receivers."""
-MAX_IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
-"""The most bytes of events that a receiver holds: enough for 64 results of the largest size."""
+MAX_IN_FLIGHT_BYTES: Final = 4 * 1024 * 1024
+"""The most bytes of events that a receiver holds: enough for 16 results of the largest size. With one emoji, an
+event takes eight times its size in memory, because Python then uses four bytes for each character of its two texts."""
 
 
 class EventPath(NamedTuple):

@@ -36,6 +36,7 @@ from orbit.mysql.explanations import meaning
 from orbit.mysql.transaction import CANCELLED
 from orbit.protocol.receipts import RERUN_LABEL
 from orbit.runtime.exceptions import module_of, notes_of
+from orbit.runtime.garbage import CollectionBySize
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
@@ -134,6 +135,7 @@ class Handler:
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
         self._habits = Habits()
+        self._garbage = CollectionBySize()
         self._write_follow_ups = follow_up_writer_of(handler) if isinstance(handler, Router) else None
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
@@ -183,6 +185,7 @@ class Handler:
                     events = prepare_events(self._target, events)  # an App unwraps and decrypts the results
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _to_handler_failed(function, events[0], error) from None
+        self._garbage.add(sum(len(event.text) for event in events))
         install_hooks()
         install_session_hooks()
         to_failure = partial(_failure_of_call, function, events[0], encryption)

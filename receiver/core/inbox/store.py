@@ -416,7 +416,7 @@ class Store:
 
     async def has_stored_within(self, seconds: float) -> bool:
         """Return whether any process has stored an event so recently. Raises NotCommitted. Safe to cancel."""
-        parameters = {**self.scope, "offset": -round(seconds * 1_000_000)}
+        parameters: dict[str, str | int] = {**self.scope, "offset": -round(seconds * 1_000_000)}
         return bool(await self._lane.read(lambda tx: tx.fetch(SELECT_RECENT, parameters), budget_s=STORE_TIMEOUT_S))
 
     @staticmethod

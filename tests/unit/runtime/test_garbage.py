@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from orbit.runtime.garbage import collect_less_often
+from orbit.runtime.garbage import CollectionBySize, collect_less_often
 
 
 class Knot:
@@ -34,3 +34,15 @@ def test_what_was_there_before_is_not_looked_at_again_and_new_garbage_still_goes
     kept = [[number] for number in range(10_001)]
     assert knot() is None
     assert len(kept) == 10_001
+
+
+def test_a_few_large_objects_are_collected_too() -> None:
+    collect_less_often()
+    collection, knot = CollectionBySize(), weakref.ref(Knot())
+
+    for _ in range(100):
+        collection.add(500)
+    assert knot() is not None
+    for _ in range(100):
+        collection.add(175_000)
+    assert knot() is None
