@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from bench.benchmarks import ordinary_day
+from bench.benchmarks import ordinary_day, reading
 from bench.benchmarks.shared_rows import CASES
 from bench.harness.figures import SHARE
 from bench.report import read, table
@@ -69,6 +69,14 @@ def test_pipeline_has_the_rate_of_both_kinds_of_handler_and_the_time_of_a_single
 def test_shared_rows_passes_its_audit_in_each_case():
     rates = [line for line in bench("shared_rows") if line["unit"] == "events/s"]
     assert [line["case"] for line in rates] == list(CASES)
+    assert all(line["subject"] > 0 and line["reference"] > 0 for line in rates)
+
+
+@pytest.mark.timeout(600)  # it starts six receivers
+def test_reading_passes_its_audit_in_each_way():
+    cases = [case for case in reading.CASES if case.endswith("nearby")]
+    rates = [line for line in bench("reading", f"--cases={';'.join(cases)}") if line["unit"] == "events/s"]
+    assert [line["case"] for line in rates] == cases
     assert all(line["subject"] > 0 and line["reference"] > 0 for line in rates)
 
 
