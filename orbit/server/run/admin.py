@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-import alembic  # noqa: F401 - `migrate` imports it late, when the launcher could no longer name the missing extra
 import click
 
 from orbit.runtime.output import write_lines

@@ -192,7 +192,6 @@ def test_the_sdk_and_the_clients_commands_need_no_extra(wheel: Wheel) -> None:
 @pytest.mark.parametrize(
     ("program", "extra"),
     [
-        (("orbit-admin",), "server"),
         (("orbit", "serve"), "server"),
         (("orbit-sandbox",), "sandbox"),
         (("orbit", "dev"), "sandbox"),

@@ -574,12 +574,12 @@ def test_it_is_a_plain_transaction_outside_of_a_task_and_in_an_exactly_once_body
     assert "celery worker" not in caplog.text
 
 
-def test_it_warns_under_the_tracer_of_another_worker(celery, task, caplog):
+def test_it_is_refused_under_the_tracer_of_another_worker(celery, task, caplog):
     from celery.app.trace import build_tracer
 
     note = task(ignore_result=True)(once(write))
     build_tracer(note.name, note, app=celery)("an id", ["a"], {}, {"id": "an id"})
-    assert (words(), "celery worker" in caplog.text) == (["a"], True)
+    assert (words(), "celery worker" in caplog.text) == ([], True)
 
 
 def deliver(word, **options):

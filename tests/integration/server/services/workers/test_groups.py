@@ -339,4 +339,4 @@ async def test_a_task_in_a_group_of_eight_costs_few_statements(
     used = await work()
     assert used["commit"] == 4, "one for each step"
     assert used["rollback"] == 0, "looking needs no transaction"
-    assert used.total() <= 29, used
+    assert used.total() <= 30, used

@@ -59,6 +59,7 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
         ("POST", "/v1/queues/{queue_id}/pause"),
         ("POST", "/v1/queues/{queue_id}/resume"),
         ("PUT", "/v1/queues/{queue_id}/limits"),
+        ("POST", "/v1/queues/{queue_id}/forget-keys"),
         *((method, "/v1/queues/{queue_id}/removal") for method in ("GET", "POST")),
         ("POST", "/v1/subscriptions/{subscription_id}/bind"),
         ("POST", "/v1/subscriptions/{subscription_id}/rebind"),
@@ -194,7 +195,7 @@ def test_the_document_says_what_a_submit_may_hold() -> None:
     submit = made["paths"]["/v1/tasks"]["post"]
     task = made["components"]["schemas"]["SubmitTask"]
 
-    done, refused, failed = "200 201", "400 401 403 404 408 409 413 414 415 431", "500 503"
+    done, refused, failed = "200 201", "400 401 403 404 408 409 410 413 414 415 431", "500 503"
     assert set(submit["responses"]) == set(f"{done} {refused} {failed}".split())
     assert [one["name"] for one in submit["parameters"]] == ["Idempotency-Key", "traceparent", "tracestate"]
     assert task["additionalProperties"] is False
