@@ -30,6 +30,8 @@ class Trouble:
 
     cause: str | None = None
     """The class of the handler's last exception."""
+    restored_cause: str | None = None
+    """The cause that a restore has brought back into the receiver's database, until the next failure."""
     receivers_causes: set[str] = field(default_factory=set)
     """Orbit has one of these. It does not hear of a try without a delivery."""
     is_discarded: bool = False
@@ -112,7 +114,7 @@ class Counts:
         self._ever_removed |= numbers
         for number in self._troubles.keys() & numbers:
             if (trouble := self._troubles[number]).is_discard_unseen:
-                trouble.allow([trouble.cause], Doubt.DISCARD_REMOVED)
+                trouble.allow([trouble.restored_cause or trouble.cause], Doubt.DISCARD_REMOVED)
 
     def snapshot(self):
         """Return what a backup that is made now can know."""
@@ -121,6 +123,7 @@ class Counts:
     def note_restore(self, snapshot):
         for number, trouble in self._troubles.items():
             then = snapshot[number]
+            trouble.restored_cause = then.restored_cause or then.cause
             trouble.is_in_database = then.is_in_database and then.expected is not None
             trouble.may_database_lack_discard = trouble.is_discarded and (
                 then.may_database_lack_discard or not then.is_discarded
@@ -192,7 +195,7 @@ class Counts:
             trouble.is_in_orbit |= is_receiver and trouble.cause is None
         elif earlier := trouble.doubts.keys() - {None}:  # the discard may be undone
             trouble.allow([cause], trouble.doubts[min(earlier)])
-        trouble.cause = cause
+        trouble.cause, trouble.restored_cause = cause, None
         if is_receiver:
             trouble.receivers_causes.add(cause)
 

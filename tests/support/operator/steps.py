@@ -153,8 +153,10 @@ class Operator:
 
     def subscribe(self):
         """A deploy, whose script ignores what `init` prints."""
-        self._has_subscribed = True
+        self._has_subscribed, before = True, self.site.subscription_id
         self.site.run("receiver init --subscribe")
+        if self.site.subscription_id != before:  # a new subscription reports the earlier results anew
+            self.ledger.has_given_up_earlier = False
         self.site.start_receiver()
 
     def rename(self):
