@@ -93,7 +93,7 @@ def test_the_service_applies_each_result_once_through_a_failure_and_a_kill(host)
 
     address = "$RECEIVER_PAGE/task?id=order-2&documents=on"
     page = host.run(f'{VARIABLES}curl --fail -u "me:$RECEIVER_PAGE_TOKEN" "{address}"')
-    assert ("no such order" in page, "Retry…" in page) == (True, True)
+    assert ("no such order" in page, "Retry the result…" in page) == (True, True)
 
     host.kill("receiver")
     host.run(VARIABLES + SUBMIT.replace("order-1", "order-3"))

@@ -21,7 +21,7 @@ def write(word, seconds):
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO ledger (word, uses_once) VALUES (%s, %s)", [word, USES_ONCE])
     if word.startswith("dying") and USES_ONCE:
-        connection.on_commit(lambda: os._exit(1))
+        connection.on_commit(lambda: os._exit(1), robust=True)  # robust, or it would stop for a review
 
 
 @app.task(name="credit", queue="credits", exactly_once=not USES_ONCE)

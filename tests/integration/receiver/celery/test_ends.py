@@ -102,10 +102,11 @@ class Flow:
     async def value(self, name="task"):
         return await to_thread(lambda: ends.app.AsyncResult(self.id(name)).result)
 
-    async def command(self, program, *words):
+    async def command(self, program, *words, code=0):
         process = await python(f"cmd/{program}", *words, env={"ORBIT_RECEIVER_DSN": self.dsn.render()})
         out, errors = await process.communicate()
-        assert process.returncode == 0, (out, errors)
+        assert process.returncode == code, (out, errors)
+        return errors.decode()
 
     async def decide(self, verb, *options, unfinished=0):
         """Run `orbit task VERB` for the first task of "task"."""
@@ -115,6 +116,12 @@ class Flow:
     async def resolve(self, outcome, *options, unfinished=0):
         code = ("--error-code", "NEVER_DONE") if outcome == "failed" else ()
         await self.decide("resolve", "--outcome", outcome, "--evidence", "seen", *code, *options, unfinished=unfinished)
+
+    async def be_refused_a_success(self):
+        """Try to resolve the first task of "task" as succeeded, and expect the id of its retry in the refusal."""
+        (first, _), (retry, _) = await self.history()
+        options = ("--outcome", "succeeded", "--evidence", "seen")
+        assert retry in await self.command("orbit", "task", "resolve", first, *options, code=1)
 
 
 @pytest.fixture
@@ -210,19 +217,19 @@ async def test_a_review_that_is_resolved_otherwise_can_still_be_retried(flow, de
 async def test_a_decision_after_a_successful_retry_changes_nothing(flow, canvas, outcome):
     await flow.send(getattr(flow, canvas)("die", "return"))
     await flow.decide("retry")
-    await flow.resolve(outcome)
+    await (flow.be_refused_a_success() if outcome == "succeeded" else flow.resolve(outcome))
     assert (await flow.value(), len(flow.given("next"))) == (flow.id("task"), 1)
     assert await flow.states("next") == ["SUCCESS", "SUCCEEDED"]
 
 
 @long
-@pytest.mark.parametrize("act", ["wait", "wait, raise"])
-async def test_a_retry_that_ends_after_a_decided_success_leaves_a_success(flow, act):
-    await flow.send(flow.chain("die", act))
+async def test_a_success_can_only_be_decided_once_the_retry_has_failed(flow):
+    await flow.send(flow.chain("die", "wait, raise"))
     await flow.decide("retry", unfinished=1)
-    await flow.resolve("succeeded", "--result", "7", unfinished=1)
+    await flow.be_refused_a_success()
     flow.let_go("task")
     await flow.settle()
+    await flow.resolve("succeeded", "--result", "7")
     assert ((await flow.states())[0], flow.given("next")) == ("SUCCESS", [7])
     assert await flow.states("next") == ["SUCCESS", "SUCCEEDED"]
 
@@ -235,7 +242,8 @@ async def test_a_following_chord_runs_once_after_a_retry_and_a_decision(flow, is
     await flow.send(first.set(link=following) if is_link else first | following)
     await flow.decide("retry")
     joins = await sql(flow.dsn, "SELECT join_id, state FROM receiver_joins")
-    await flow.resolve("succeeded")
+    await flow.be_refused_a_success()
+    await flow.resolve("failed")
     assert (len(flow.given("member")), len(flow.given("next"))) == (2, 1)
     assert set(await sql(flow.dsn, "SELECT join_id, state FROM receiver_joins")) == set(joins)
 

@@ -106,9 +106,9 @@ async def test_an_end_is_shown_as_an_ordinary_result(embedded, shop, tmp_path): 
         assert shown["result"]["value"] == "the value"
         assert {one["cause"].split()[0] for one in await objects("orbit task list --causes")} == {"ValueError"}
 
-        for path in ("/tasks/find", "/find"):
-            for celery_id, text in (("success", '>"the value"</pre>'), ("failure", '{"exception":"ValueError"')):
-                page = await client.get(path, params={"id": celery_id, "text": 1, "only": "results"})
+        for path, field in (("/tasks/find", "text"), ("/find", "documents")):
+            for celery_id, text in (("success", '>"the value"</pre>'), ("failure", "ValueError")):
+                page = await client.get(path, params={"id": celery_id, field: "on"})
                 assert (text in html.unescape(page.text), SECRET in page.text) == (True, False)
         assert "orbit task retry member" in (await client.get("/results")).text
         assert "waiting.report" in (await client.get("/find?id=callback")).text

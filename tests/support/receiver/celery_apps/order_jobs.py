@@ -12,6 +12,7 @@ TABLES = (
 
 app = Celery("orders", set_as_current=False)
 app.conf.update(result_backend="cache+memory://", worker_concurrency=4, broker_transport="receiver.celery:Transport")
+app.conf.task_ignore_result = True  # that backend would store the values of encrypted tasks in clear
 
 
 @app.task(name="orders.create", exactly_once=True)
