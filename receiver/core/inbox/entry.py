@@ -38,7 +38,6 @@ class Entry(RetryState):
     function: Function | None = None
     sent: bool = False
     """Whether its transaction is running, or has committed."""
-    sent_at: float = 0.0
     not_before: float = 0.0
     start_by: float = 0.0
     """The earliest and the latest time for its next try. After `start_by`, it leaves the queue with a QueueTimeout."""

@@ -252,11 +252,8 @@ class InboxQueue:
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Unless `overdue`, a small batch waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), self.clock.now()
-        stagger_s = 0.0
         while self._waiting and not self._closed and self._has_free_place():
             if self._running and not overdue and not self._waiting.has_enough_for_batch():
-                break
-            if stagger_s := self._waiting.seconds_to_stagger(self._running.values(), now):
                 break
             if not (batch := self._waiting.take_batch(self._running.values(), now)):
                 break
@@ -271,7 +268,7 @@ class InboxQueue:
             self._running[task] = batch
             self.tally.count(len(batch))
         if self._waiting and self._timer is None:
-            self._timer = loop.call_later(stagger_s or LIMITS.patience_s, self._on_timer)
+            self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
 
     def _has_free_place(self) -> bool:
         return len(self._running) < self._transactions + min(len(self._finishing), self._spare_transactions)
@@ -390,8 +387,6 @@ class InboxQueue:
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
 
     def _on_deadlock(self, victim: list[Entry]) -> None:
-        if self._waiting.begin_staggering(victim):
-            return
         before = self._sizer.deadlock_limit.events
         self._sizer.deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
         if (after := self._sizer.deadlock_limit.events) < before:

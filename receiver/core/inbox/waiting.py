@@ -10,12 +10,9 @@ The rules for batches are:
    succeed and no other event waits, as after a fix.
 4. After a deadlock, all batches are smaller, and grow slowly; see `sizing`.
 5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
-6. For COMMITS_TO_DOUBLE commits after a deadlock, batches of queued writes are staggered: a further one only begins
-   once the newest transaction has run for `patience_s`. They share rows, so side by side they would mostly wait for
-   each other, and a request of the application for all of them. Rule 4 only applies to them if that has not helped.
-7. An event whose type is not known to only send writes has its own transaction. If it is for a batch function, it can
+6. An event whose type is not known to only send writes has its own transaction. If it is for a batch function, it can
    share that with the other events of this function.
-8. A stuck call that runs alone holds up all others. So such retries run one at a time until they succeed, and after one
+7. A stuck call that runs alone holds up all others. So such retries run one at a time until they succeed, and after one
    was stuck, the next waits for as long.
 """
 
@@ -29,10 +26,9 @@ from orbit.mysql.group_commit import BatchLimits
 from receiver.core.inbox.decision import LARGEST_BATCH
 from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.retries import family_of
-from receiver.core.inbox.sizing import COMMITS_TO_DOUBLE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterator, Sequence
 
     from receiver.core.inbox.decision import Conditions
     from receiver.core.inbox.entry import Entry
@@ -70,7 +66,6 @@ class WaitingEntries:
         self._in_order = in_order
         self._entries: deque[Entry] = deque()
         self._do_retries_succeed: bool | None = None
-        self._staggered_until = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -108,32 +103,6 @@ class WaitingEntries:
         self._entries = deque(entry for entry in self._entries if entry not in chosen)
         return taken
 
-    def seconds_to_stagger(self, running: Collection[list[Entry]], now: float) -> float:
-        """Return for how long rule 6 holds back the next batch. It only does if all waiting calls are staggered."""
-        left_s = max((batch[0].sent_at + LIMITS.patience_s - now for batch in running), default=0.0)
-        is_held_back = (
-            left_s > 0 and self._sizer.commits < self._staggered_until and self._are_all_staggered(self._entries)
-        )
-        return left_s if is_held_back else 0.0
-
-    def begin_staggering(self, victim: Sequence[Entry]) -> bool:
-        """Apply rule 6 after a deadlock. Return whether that is a new remedy for this batch, or rule 4 is needed."""
-        were_on = self._sizer.commits < self._staggered_until
-        self._staggered_until = self._sizer.commits + COMMITS_TO_DOUBLE
-        return not were_on and self._are_all_staggered(victim)
-
-    def _are_all_staggered(self, entries: Iterable[Entry]) -> bool:
-        with_call = [entry for entry in entries if entry.function is not None]
-        return bool(with_call) and all(map(self._is_staggered, with_call))
-
-    def _is_staggered(self, entry: Entry) -> bool:
-        """Single events, and batches that the user has limited, cannot make up for lost concurrency by growing.
-
-        A short try is there to get past many blocked events quickly.
-        """
-        can_grow = 1 < self._full_batch(entry) < self._batch_size
-        return self._sizer.only_queues(entry.event) and can_grow and not entry.short_try
-
     def batches_of(self, entries: Sequence[Entry]) -> float:
         """Return how many batches these entries would fill now."""
         return sum(1 / self._full_batch(entry) for entry in entries)
@@ -156,7 +125,7 @@ class WaitingEntries:
         return self._sizer.largest_batch(entry.event)
 
     def _company_of(self, entry: Entry) -> object:
-        """Return what the entries of a batch have in common by rule 7. `_full_batch` keeps single calls apart."""
+        """Return what the entries of a batch have in common by rule 6. `_full_batch` keeps single calls apart."""
         is_batch_function = entry.function is not None and entry.function.batch
         return entry.function if is_batch_function and self._habit_of(entry) is not Habit.SHARES else None
 
@@ -218,7 +187,7 @@ class WaitingEntries:
                     skipped.append(entry)
                     break
                 max_entries = min(max_entries, entry.largest_batch)
-                entry.sent, entry.sent_at = True, now
+                entry.sent = True
                 batch.append(entry)
             else:
                 skipped.append(entry)

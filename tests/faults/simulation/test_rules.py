@@ -5,6 +5,7 @@ All times are simulated, so the figures are the same on every machine.
 
 from dataclasses import replace
 from random import Random
+from statistics import median
 
 import pytest
 
@@ -190,21 +191,22 @@ def test_a_run_of_duplicates_is_not_inserted_first():
     assert 0 < history.trace_text().count("DuplicateKey") <= history.scenario.transactions
 
 
-def test_batches_of_queued_writes_are_staggered_after_a_deadlock_and_stay_large():
+def test_batches_of_queued_writes_get_small_on_rows_that_deadlock():
+    """The receiver never learns of the deadlocks that the application loses, and large batches cause more of them."""
     function = Function("queueing", Style.QUEUEING, statement_s=0.0002)
     rows = [int(1000 ** Random(task).random()) for task in range(3000)]
     history = run([Result(task, function, rows=[row]) for task, row in enumerate(rows)], round_trip_s=0.02)
-    assert 0 < history.deadlocks < 3
-    assert history.rate > 700
+    assert 0 < history.deadlocks < 10
+    assert median(history.batches) < 10
 
 
-def test_queued_writes_of_several_receivers_get_smaller_batches_because_staggering_does_not_help():
+def test_queued_writes_of_several_receivers_rarely_deadlock():
     function = Function("queueing", Style.QUEUEING, statement_s=0.0002)
     results = [Result(task, function, rows=[Random(task).randrange(20)]) for task in range(2000)]
     assert 0 < simulate(Scenario(results, receivers=3)).deadlocks < 30
 
 
-def test_staggering_ends_if_no_further_deadlock_follows():
+def test_one_deadlock_does_not_slow_queued_writes_for_long():
     function = Function("slow insert", Style.QUEUEING, call_s=0, statement_s=0.01)
     results = [Result(task, function) for task in range(3000)]
     after_deadlock = run(results, [Fault(Trouble.DEADLOCK, at=1, lasts_s=0.01)])
