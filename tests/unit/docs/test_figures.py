@@ -11,9 +11,9 @@ from tests.support.contract.pages import Page
 
 FILES = read(RESULTS)
 HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
-BEST, WORST = "execute_later, 20 ms away", "one row"
-CASES = ["unshared rows", BEST, WORST]
-"""The cases of `shared_rows`, in the order of the table."""
+BEST, WORST = ("shared_rows", "batch function with an upsert"), ("reading", "named, SQL, nearby")
+CASES = [("shared_rows", "unshared rows"), ("reading", "alone, SQL, 1 ms"), BEST, WORST]
+"""The benchmarks and their cases, in the order of the table."""
 
 
 def measured(benchmark, case, unit):
@@ -43,15 +43,26 @@ def section_with_figures(name):
 def test_each_row_has_the_figures_of_its_own_measurement(name):
     rows = Page(f"../{name}").table(HEADERS[name])
     for case, (work, *cells) in zip(CASES, rows, strict=True):
-        rate = measured("shared_rows", case, "events/s")
-        latency = measured("shared_rows", case, "application's p99 ms")
+        rate = measured(*case, "events/s")
+        latency = measured(*case, "application's p99 ms")
         assert printed(cells) == rounded(*medians(rate), *medians(latency)), work
 
 
 def test_the_table_has_the_extreme_cases():
-    cases = {result["case"] for result in without_other_commits(FILES["shared_rows"])["results"]}
-    worst, *_, best = sorted(cases, key=lambda case: measured("shared_rows", case, "events/s").times_as_good.median)
+    cases = {
+        (benchmark, result["case"])
+        for benchmark in ("shared_rows", "reading")
+        for result in without_other_commits(FILES[benchmark])["results"]
+    }
+    worst, *_, best = sorted(cases, key=lambda case: measured(*case, "events/s").times_as_good.median)
     assert (best, worst) == (BEST, WORST), "show these cases in both READMEs"
+
+
+@pytest.mark.parametrize("name", HEADERS)
+def test_the_delay_of_an_ordinary_day_is_the_measured_one(name):
+    (paragraph,) = (text for text in section_with_figures(name).split("\n\n") if "#an-ordinary-day" in text)
+    delay = measured("ordinary_day", "busy rows", "p50 ms to commit")
+    assert printed(re.findall(r"[\d.]+ ms", paragraph)) == rounded(*medians(delay))
 
 
 @pytest.mark.parametrize("name", HEADERS)
@@ -64,7 +75,7 @@ def test_the_cost_of_a_task_is_the_measured_one(name):
 @pytest.mark.parametrize("name", HEADERS)
 def test_a_readme_names_the_machine_and_the_version_of_its_figures(name):
     section = section_with_figures(name)
-    for benchmark in ("shared_rows", "steady"):
+    for benchmark in ("shared_rows", "reading", "ordinary_day", "steady"):
         machine = FILES[benchmark]["machine"]
         assert machine["cpu"] in section
         assert machine["version"] in section
