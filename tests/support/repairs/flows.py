@@ -26,9 +26,13 @@ from tests.support.repairs.scene import DEADLINE_S, scene
 
 KINDS = ("chord", "chord-in-chain", "chord-of-body", "named-chord-of-body", "after", "after-of-result")
 _WITHOUT_FIRST = ("chord", "after")
+_MISSES_MEMBERS = (
+    "state = 'WAITING' AND task_id IN (SELECT task_id FROM attempts WHERE error_code = 'CHORD_INCOMPLETE')"
+)
+"""Only the attempts have the code, until the task has ended."""
 _BUSY_IN_ORBIT = (
     "SELECT 1 FROM tasks WHERE state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED') AND handler <> 'test'"
-    " AND NOT (state <> 'RUNNING' AND error_code <=> 'CHORD_INCOMPLETE' AND payload REGEXP %s)"
+    f" AND NOT ({_MISSES_MEMBERS} AND payload REGEXP %s)"
 )
 """The task of a lost chord waits in vain."""
 _HAS_AFTER = "state = 'blocked' AND due_at < UTC_TIMESTAMP(6) + INTERVAL 1 DAY"
@@ -95,7 +99,7 @@ class Flows:
     def _hurry(self):
         """End the pauses before checks and attempts. Row by row, because a search could deadlock with the worker."""
         orbit = self.scene.orbit.sql
-        for row in orbit("SELECT task_id FROM tasks WHERE error_code = 'CHORD_INCOMPLETE'"):
+        for row in orbit(f"SELECT task_id FROM tasks WHERE {_MISSES_MEMBERS}"):
             orbit("UPDATE tasks SET available_at = created_at WHERE task_id = %s", *row)
         for row in self.sql(f"SELECT operation_key, queue_id FROM receiver_outbox WHERE {_HAS_AFTER}"):
             self.sql("UPDATE receiver_outbox SET due_at = created_at WHERE operation_key = %s AND queue_id = %s", *row)
