@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from contextlib import aclosing, asynccontextmanager
+from itertools import groupby
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
-from orbit.protocol.errors import InvalidJSON, InvalidValue
-from orbit.protocol.events.event import Event
 from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient, OrbitError, Subscription
 from orbit.sdk.task_ids import has_orbit_form
@@ -23,10 +22,11 @@ from receiver.core.command.inspection import (
 )
 from receiver.core.command.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
 from receiver.core.fatal_errors import explain_error
-from receiver.core.inbox.outcome import EventRefused, HandlerFailed, Undecided
+from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, ProbablyHandled, Undecided
+from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import Store
 from receiver.core.quarantine.refusal import explain_refusal
-from receiver.core.quarantine.retry import BY_HAND_TIMES, record_failure, retry_event
+from receiver.core.quarantine.retry import BY_HAND_S, BY_HAND_TIMES, record_failure, retry_in_order
 from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair import reports
@@ -39,11 +39,15 @@ from receiver.core.setup.startup import check_at_start
 from receiver.core.setup.tables import ALL_TABLES, check_tables
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 
-    from orbit.mysql.transaction import Transaction
+    from receiver.core.quarantine.retry import RetryVerdict
     from receiver.core.settings import ConsumeSettings
 
+_PAGE_SIZE: Final = 64
+"""So many events are read together, which limits the memory that they need."""
+
+_DISCARDED: Final = "to store it all the same, add --include-discarded"
 _PROBABLY_HANDLED: Final = (
     "results of its time were pruned, so your handler has probably had it; discard it, or check your rows and name its"
     " id in place of --all"
@@ -113,35 +117,64 @@ async def _store_events(
     configure_logging("ERROR")
     printer = Printer(as_json, one_by_one=True)
     stored_ids: list[str] = []
-    async with _open_writer(settings) as (quarantine, store, admission, fence):
+    async with _open_writer(settings) as writer:
+        quarantine = writer.quarantine
         # The list has the newest first, but events are stored in their original order.
         entries = [] if delivery_ids else reversed(await quarantine.list_entries())
         states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
         discarded_in_orbit = await find_orbit_discards(ids_in_state(QuarantineState.OPEN, states))
         states |= dict.fromkeys(discarded_in_orbit, QuarantineState.DISCARDED)
         chosen_ids = delivery_ids or ids_in_state(QuarantineState.OPEN, states)
-        for delivery_id in chosen_ids:
-            if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
-                result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
-            elif not are_named and await _was_probably_handled(settings, admission, quarantine, delivery_id):
-                result = {"outcome": "skipped", "reason": _PROBABLY_HANDLED}
-            else:
-                # The store reads the fence too, but would wait for each event in turn.
-                await quarantine.lane.read(fence.check, budget_s=CALL_S)
-                event_ids = await quarantine.read_event_ids([delivery_id] if are_named else [])
-                with admission.requested(event_ids.get(delivery_id), is_named=are_named):
-                    result = await _try_to_store(store, quarantine, delivery_id, is_intended)
-                if "reason" not in result:  # only a failure has a reason
-                    stored_ids.append(delivery_id)
+        left_out = set() if include_discarded else set(ids_in_state(QuarantineState.DISCARDED, states))
+
+        def show(delivery_id: str, result: dict[str, str]) -> None:
             printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+
+        for is_left_out, group in groupby(chosen_ids, key=left_out.__contains__):
+            if is_left_out:
+                for delivery_id in group:
+                    show(delivery_id, {"outcome": "discarded", "reason": _DISCARDED})
+                continue
+            async with aclosing(writer.retry(list(group), are_named=are_named)) as verdicts:
+                async for delivery_id, verdict in verdicts:
+                    if isinstance(verdict, Applied):
+                        stored_ids.append(delivery_id)
+                    show(delivery_id, await _conclude(quarantine, delivery_id, verdict, is_intended))
         await _report_stored(settings, quarantine, stored_ids)
     if set(stored_ids) != set(chosen_ids):
         raise SystemExit(EXIT_FAILURE)
 
 
+class _Writer(NamedTuple):
+    """Stores events of the quarantine, with the checks of a delivery."""
+
+    quarantine: Quarantine
+    queue: InboxQueue
+    admission: Admission
+    fence: Fence
+
+    async def retry(self, delivery_ids: Sequence[str], *, are_named: bool) -> AsyncGenerator[tuple[str, RetryVerdict]]:
+        """Like `retry_in_order`, for any number of events. Raises Refusal if none of them may be stored now."""
+        for start in range(0, len(delivery_ids), _PAGE_SIZE):
+            page = delivery_ids[start : start + _PAGE_SIZE]
+            await self._check()
+            named = await self.quarantine.read_event_ids(page if are_named else [])
+            with self.admission.requested(*named.values(), are_named=True):
+                async with aclosing(retry_in_order(self.queue, self.quarantine, page)) as verdicts:
+                    async for delivery_id, verdict in verdicts:
+                        yield delivery_id, verdict
+                        if isinstance(verdict, Undecided) and delivery_id != page[-1]:
+                            await self._check()
+
+    async def _check(self) -> None:
+        """The store makes these checks too, but would fail for each event in turn."""
+        await self.quarantine.lane.read(self.fence.check, budget_s=CALL_S)
+        await self.quarantine.lane.read(self.admission.check_notes, budget_s=CALL_S)
+
+
 @asynccontextmanager
-async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[tuple[Quarantine, Store, Admission, Fence]]:
-    """Check the database, its binding and its fence, and yield a store that goes on checking them."""
+async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[_Writer]:
+    """Check the database, its binding and its fence, and yield a writer that goes on checking them."""
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
         await check_tables(lane, writes=ALL_TABLES)
@@ -150,8 +183,14 @@ async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[tuple[Quarant
         admission = Admission(settings, fence.require, fence.check_server)
         await admission.prepare(lane, subscription, (subscription and subscription.binding) or None)
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
-    async with Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry", hosts=hosts) as lane:
-        yield Quarantine(lane, **settings.scope), Store(lane, **admission.for_store), admission, fence
+    async with (
+        Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry", hosts=hosts) as lane,
+        Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry-aside", hosts=hosts) as side_lane,
+        InboxQueue(
+            Store(lane, **admission.for_store), batch_size=settings.batch_size, budget_s=BY_HAND_S, in_order=True
+        ) as queue,
+    ):
+        yield _Writer(Quarantine(side_lane, **settings.scope), queue, admission, fence)
 
 
 async def _report_stored(settings: ConsumeSettings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
@@ -187,40 +226,25 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
         return None
 
 
-async def _was_probably_handled(
-    settings: ConsumeSettings, admission: Admission, quarantine: Quarantine, delivery_id: str
-) -> bool:
-    """Whether the store would refuse this event, because pruning may have removed the record that it was stored."""
-    if settings.handler is None or (entry_and_text := await quarantine.read(delivery_id)) is None:
-        return False
-    try:
-        event = Event.parse(entry_and_text[1].encode())
-    except (InvalidJSON, InvalidValue):
-        return False
-
-    async def ask(transaction: Transaction) -> bool:
-        return event.event_id in admission.judge(await transaction.together(*admission.begin(transaction)), [event])
-
-    return await quarantine.lane.read(ask, budget_s=CALL_S)
-
-
-async def _try_to_store(
-    store: Store, quarantine: Quarantine, delivery_id: str, is_intended: Callable[[HandlerFailed], bool]
+async def _conclude(
+    quarantine: Quarantine, delivery_id: str, verdict: RetryVerdict, is_intended: Callable[[HandlerFailed], bool]
 ) -> dict[str, str]:
-    """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
-    try:
-        applied = await retry_event(store, quarantine, delivery_id)
-    except (EventRefused, Undecided) as error:
-        reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
-        if isinstance(error, HandlerFailed) and not is_intended(error):
-            reason += "; repair the function"
-            try:
-                await record_failure(quarantine, delivery_id, error)
-            except DatabaseError as problem:
-                print_stderr(f"the new failure of delivery {delivery_id} may not be recorded: {problem}")
-        return {"outcome": error.outcome, "reason": reason}
-    if applied is None and await find_orbit_discards([delivery_id] if has_orbit_form(delivery_id) else []):
-        return {"outcome": "unknown", "reason": _COPY_IS_GONE}
-    if applied is None:
-        return {"outcome": "unknown", "reason": unknown_delivery_message(delivery_id)}
-    return {"outcome": applied.outcome}
+    """Record a handler's new failure. Return the outcome, with a reason if the event is not stored."""
+    if isinstance(verdict, Applied):
+        return {"outcome": verdict.outcome}
+    if verdict is None:
+        was_discarded = await find_orbit_discards([delivery_id] if has_orbit_form(delivery_id) else [])
+        return {
+            "outcome": "unknown",
+            "reason": _COPY_IS_GONE if was_discarded else unknown_delivery_message(delivery_id),
+        }
+    if isinstance(verdict, ProbablyHandled):
+        return {"outcome": "skipped", "reason": _PROBABLY_HANDLED}
+    reason = explain_refusal(verdict if isinstance(verdict, EventRefused) else verdict.failure)
+    if isinstance(verdict, HandlerFailed) and not is_intended(verdict):
+        reason += "; repair the function"
+        try:
+            await record_failure(quarantine, delivery_id, verdict)
+        except DatabaseError as problem:
+            print_stderr(f"the new failure of delivery {delivery_id} may not be recorded: {problem}")
+    return {"outcome": verdict.outcome, "reason": reason}

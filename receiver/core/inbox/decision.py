@@ -14,7 +14,7 @@ from orbit.error_numbers import DEADLOCK, LOCK_NOWAIT, LOCK_WAIT_TIMEOUT
 from orbit.mysql.errors import BUDGET_SPENT, CommitUnconfirmed, Kind, NotCommitted, Stage, classify_application
 from receiver.core.inbox.attempts import Retrying
 from receiver.core.inbox.blameless import Blameless
-from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
+from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 
 LARGEST_BATCH: Final = 256
@@ -187,6 +187,17 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
     if isinstance(verdict, CommitUnconfirmed | NotCommitted):
         return _after_database_failure(state, verdict, result, conditions)
     return _release_refused(state, verdict)
+
+
+def verdict_of(decision: FinalDecision) -> Applied | EventRefused | Undecided:
+    """Return what a decision means for an event without a lease. An error that no rule expects is raised."""
+    if isinstance(decision, Acknowledge):
+        return decision.applied
+    if isinstance(decision.error, CommitUnconfirmed | NotCommitted):
+        return Undecided(decision.outcome, decision.error)
+    if isinstance(decision.error, EventRefused):
+        return decision.error
+    raise decision.error
 
 
 def _release_refused(state: RetryState, verdict: Exception) -> Release:

@@ -32,6 +32,8 @@ class Entry(RetryState):
     position: int = 0
     is_requested: bool = False
     """Whether an operator has asked for this try, so that the event is stored even if it was discarded before."""
+    timeout_s: float | None = None
+    """With this, an event without a lease has no deadline while it waits for others, and then gets so much time."""
     is_discarded: bool | None = None
     is_stored: bool | None = None
     """Both are None until the queue has asked. `is_stored` only sizes batches: the transaction looks for itself."""
@@ -47,6 +49,11 @@ class Entry(RetryState):
     def unconfirmed(self) -> bool:
         """Whether the event may be committed. A caller needs this if it is cancelled before it gets the decision."""
         return self.sent or self.in_doubt
+
+    def begin_try(self, now: float) -> None:
+        self.sent = True
+        if self.timeout_s is not None and not self.tries:  # a batch that has failed for another event does not count
+            self.deadline = now + self.timeout_s
 
     def schedule(self, now: float, delay_s: float = 0.0) -> None:
         """Set when the next try may begin, and by when it must, so that a transaction still fits into the lease."""

@@ -90,6 +90,10 @@ class Premature(InvalidEvent):
     """A running receiver is about to record the fact that decides about this event."""
 
 
+class ProbablyHandled(InvalidEvent):
+    """Pruning may have removed the record that this event was stored."""
+
+
 class EventConflict(EventRefused):
     """The inbox has this event id with other content."""
 

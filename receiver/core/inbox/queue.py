@@ -45,12 +45,13 @@ from receiver.core.inbox.decision import (
     TryAgain,
     TryResult,
     decide,
+    verdict_of,
 )
 from receiver.core.inbox.entry import Caller, Entry
 from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.health import Health
 from receiver.core.inbox.lookups import FindDiscarded, mark_discarded, mark_stored
-from receiver.core.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
+from receiver.core.inbox.outcome import Applied, Discarded, EventRefused, Outcome, failure_log_fields
 from receiver.core.inbox.sizing import BatchSizer
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.inbox.waiting import LIMITS, WaitingEntries
@@ -243,11 +244,9 @@ class InboxQueue:
         except asyncio.CancelledError as cancelled:
             cause = CommitUnconfirmed(errno=None, connection_id=0) if entry.unconfirmed else None
             raise cancelled from cause
-        if isinstance(decision, Acknowledge):
-            return decision.applied
-        if isinstance(decision.error, CommitUnconfirmed | NotCommitted):
-            raise Undecided(decision.outcome, decision.error)
-        raise decision.error
+        if isinstance(verdict := verdict_of(decision), Exception):
+            raise verdict
+        return verdict
 
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Unless `overdue`, a small batch waits while another transaction runs."""

@@ -187,7 +187,7 @@ class WaitingEntries:
                     skipped.append(entry)
                     break
                 max_entries = min(max_entries, entry.largest_batch)
-                entry.sent = True
+                entry.begin_try(now)
                 batch.append(entry)
             else:
                 skipped.append(entry)

@@ -8,7 +8,7 @@ failure         the message, traceback and stack of a handler's exception
 rows            adds, lists, reads and discards entries, and records requests for a retry
 keeper          writes refused events in the background of a running receiver
 selection       which failed results a value of `--cause` selects (no I/O)
-retry           applies a quarantined event again, as if it had just arrived
+retry           applies quarantined events again, as if they had just arrived
 
 Nothing here decides whether a delivery is acknowledged. A refused event stays refused, whether or not it could be
 written to the quarantine.

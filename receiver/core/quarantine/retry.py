@@ -1,22 +1,27 @@
-"""Retry an event from the quarantine, exactly as if it had just arrived."""
+"""Retry events from the quarantine, exactly as if they had just arrived."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import math
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
 from orbit.runtime.settings import SettingsError
+from receiver.core.inbox.decision import Acknowledge, verdict_of
+from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.outcome import InvalidEvent, Outcome
-from receiver.core.inbox.queue import InboxQueue
 from receiver.core.quarantine.refusal import RefusedEvent
 
 if TYPE_CHECKING:
-    from receiver.core.inbox.outcome import Applied, HandlerFailed
-    from receiver.core.inbox.store import Store
-    from receiver.core.quarantine.rows import Quarantine
+    from collections.abc import AsyncGenerator, Sequence
+
+    from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, Undecided
+    from receiver.core.inbox.queue import InboxQueue
+    from receiver.core.quarantine.rows import Quarantine, QuarantineEntry
 
 RETRY_TIMEOUT_S: Final = 30.0
 BY_HAND_S: Final = 60
@@ -24,17 +29,49 @@ BY_HAND_S: Final = 60
 BY_HAND_TIMES: Final = LaneTimes(statement_s=BY_HAND_S, wait_timeout_s=BY_HAND_S + 2)
 """For its lane, so that MySQL keeps the session while the handler takes its time."""
 
-
-async def retry_event(store: Store, quarantine: Quarantine, delivery_id: str) -> Applied | None:
-    """Like `retry_in_queue`, for a command. It has BY_HAND_S, and its store's lane needs BY_HAND_TIMES."""
-    async with InboxQueue(store, budget_s=BY_HAND_S) as queue:
-        return await retry_in_queue(queue, quarantine, delivery_id, timeout_s=BY_HAND_S)
+RetryVerdict: TypeAlias = "Applied | EventRefused | Undecided | None"
+"""None means that the quarantine has no entry for the delivery."""
 
 
-async def retry_in_queue(
-    queue: InboxQueue, quarantine: Quarantine, delivery_id: str, *, timeout_s: float = RETRY_TIMEOUT_S
-) -> Applied | None:
-    """Store a quarantined event through `queue`, even one that an operator has discarded.
+async def retry_in_order(
+    queue: InboxQueue, quarantine: Quarantine, delivery_ids: Sequence[str]
+) -> AsyncGenerator[tuple[str, RetryVerdict]]:
+    """Store these quarantined events for a command, in batches where their calls allow that.
+
+    Yield each delivery with its verdict, in the given order. Each event has BY_HAND_S. The queue must be `in_order`,
+    and goes on meanwhile, so it cannot share the quarantine's lane.
+
+    Use it with `aclosing`. Raises like `retry_in_queue`, except for what is a verdict. Safe to cancel and to repeat.
+    """
+    rows = await quarantine.read_all(delivery_ids)
+    verdicts: dict[int, RetryVerdict] = {}
+    entries = []
+    for position, delivery_id in enumerate(delivery_ids):
+        if delivery_id not in rows:
+            verdicts[position] = None
+            continue
+        try:
+            event = _event_for(queue, *rows[delivery_id])
+        except InvalidEvent as error:
+            verdicts[position] = error
+        else:
+            entries.append(Entry(event=event, position=position, deadline=math.inf, timeout_s=BY_HAND_S))
+
+    async with aclosing(queue.put(entries)) as decisions:
+        for position, delivery_id in enumerate(delivery_ids):
+            while position not in verdicts:
+                decision, decided = await anext(decisions)
+                for entry in decided:
+                    verdicts[entry.position] = verdict_of(decision)
+                    if isinstance(decision, Acknowledge):
+                        stored, _ = rows[delivery_ids[entry.position]]
+                        await _accept(quarantine, stored, entry.event)
+            yield delivery_id, verdicts[position]
+    await quarantine.erase_failures_of(delivery_ids)
+
+
+async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id: str) -> Applied | None:
+    """Store a quarantined event through a receiver's `queue`, even one that an operator has discarded.
 
     Return None if the quarantine has no entry for this delivery.
 
@@ -46,18 +83,26 @@ async def retry_in_queue(
     if entry_and_text is None:
         return None
     entry, text = entry_and_text
+    event = _event_for(queue, entry, text)
+    applied = await queue.apply(event, deadline=lease_clock.now() + RETRY_TIMEOUT_S, is_requested=True)
+    await _accept(quarantine, entry, event)
+    await quarantine.erase_failures_of([delivery_id])
+    return applied
+
+
+def _event_for(queue: InboxQueue, entry: QuarantineEntry, text: str) -> Event:
     if entry.reason == Outcome.HANDLER_FAILED and not queue.has_handler:
         raise SettingsError("RECEIVER_HANDLER", "is not set, so the event would be stored without your rows")
     try:
-        event = Event.parse(text.encode())
+        return Event.parse(text.encode())
     except (InvalidJSON, InvalidValue) as error:
         raise InvalidEvent(str(error)) from None
-    applied = await queue.apply(event, deadline=lease_clock.now() + timeout_s, is_requested=True)
+
+
+async def _accept(quarantine: Quarantine, entry: QuarantineEntry, stored: Event) -> None:
     # An entry that was refused as invalid has the digest of its raw text, which can differ from the parsed event's.
-    if event.sha256 != entry.event_sha256:
-        await quarantine.accept(delivery_id, event.sha256)
-    await quarantine.erase_failure(delivery_id)
-    return applied
+    if stored.sha256 != entry.event_sha256:
+        await quarantine.accept(entry.delivery_id, stored.sha256)
 
 
 async def record_failure(quarantine: Quarantine, delivery_id: str, error: HandlerFailed) -> None:

@@ -158,7 +158,7 @@ class Quarantine:
         is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self.scope))[0][0] >= MAX_EVENTS
         # The delivery can still have a row, with an event of another digest. ADD overwrites that, and needs no
         # room.
-        if is_full and await tx.fetch_one(quarantine.READ, row_key) is None:
+        if is_full and not await tx.fetch(quarantine.STATES, {**self.scope, "ids": [refused.delivery_id]}):
             # The account may not delete rows, so take over the row of an event that is stored by now.
             reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self.scope)
             if reusable is None:
@@ -243,11 +243,13 @@ class Quarantine:
         return {delivery_id: event.decode(errors="replace") for delivery_id, event in rows}
 
     async def read(self, delivery_id: str) -> tuple[QuarantineEntry, str] | None:
-        rows = await self._fetch(quarantine.READ, delivery_id=delivery_id)
-        if not rows:
-            return None
-        *entry_columns, text = rows[0]
-        return _entry_from_row(entry_columns), text
+        return (await self.read_all([delivery_id])).get(delivery_id)
+
+    async def read_all(self, delivery_ids: Sequence[str]) -> dict[str, tuple[QuarantineEntry, str]]:
+        """Map these deliveries to their entries and the texts of their events, each of which can have 512 KiB."""
+        rows = await self._fetch(quarantine.READ, ids=list(delivery_ids))
+        found = [(_entry_from_row(columns), text) for *columns, text in rows]
+        return {entry.delivery_id: (entry, text) for entry, text in found}
 
     async def find_by_event(self, event_id: str) -> QuarantineEntry | None:
         """Return an entry of this event in any state, or None if there is none."""
@@ -259,12 +261,12 @@ class Quarantine:
         rows = await self._fetch(failures.READ, delivery_id=delivery_id)
         return Failure(*rows[0]) if rows else None
 
-    async def erase_failure(self, delivery_id: str) -> None:
-        """Erase an entry's exception if its event is stored. The message is the user's data, and has done its job."""
-        await self._erase_failures(await self._fetch(failures.REPAIRED_DELIVERY, delivery_id=delivery_id))
+    async def erase_failures_of(self, delivery_ids: Sequence[str]) -> None:
+        """Erase the exceptions of those entries that are stored. A message is the user's data, and has done its job."""
+        await self._erase_failures(await self._fetch(failures.REPAIRED_AMONG, ids=list(delivery_ids)))
 
     async def erase_failures(self, *, with_discarded: bool) -> None:
-        """Like `erase_failure`, for all entries. Those that were once discarded can be too many for a periodic call."""
+        """Do the same for all entries. Those that were once discarded can be too many for a periodic call."""
         while rows := await self._fetch(failures.REPAIRED, with_discarded=with_discarded, most=_ERASED_TOGETHER):
             await self._erase_failures(rows)
 

@@ -40,7 +40,7 @@ READ: Final = sql(
 )
 REPAIRED: Final = sql(f"{_REPAIRED} AND ($with_discarded OR q.discarded_at IS NULL) LIMIT $most")
 """The parameters of ERASE. Only the number of rows that are not discarded has a limit."""
-REPAIRED_DELIVERY: Final = sql(f"{_REPAIRED} AND delivery_id = $delivery_id")
+REPAIRED_AMONG: Final = sql(f"{_REPAIRED} AND delivery_id IN ($ids)")
 ERASE: Final = sql(f"UPDATE receiver_failures SET {_EMPTY} {_WHERE_DELIVERY} AND failed_at = $failed_at")
 """The time spares a row that was written again since it was found."""
 PAGE: Final = sql(

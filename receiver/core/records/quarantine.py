@@ -137,7 +137,7 @@ SEARCH: Final = sql(
 )
 """`$member` is a piece of JSON, such as `"key":"order-17"`."""
 OF_EVENT: Final = sql(f"SELECT /*+ INDEX(q by_event) */ {_COLUMNS} {_FROM_ENTRIES} AND event_id = $event_id LIMIT 1")
-READ: Final = sql(f"SELECT {_COLUMNS}, event {_FROM_ENTRIES} AND delivery_id = $delivery_id")
+READ: Final = sql(f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS}, event {_FROM_ENTRIES} AND delivery_id IN ($ids)")
 DISCARD: Final = sql(
     "UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"

@@ -23,7 +23,7 @@ import msgspec
 
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
-from receiver.core.inbox.outcome import InvalidEvent
+from receiver.core.inbox.outcome import ProbablyHandled
 from receiver.core.records import state, unhandled
 from receiver.core.records.outbox.earlier_tasks import parse_rows_without_task, query_rows_without_task
 from receiver.core.records.rebuilds import HOLD_NOTE, parse_hold
@@ -118,16 +118,17 @@ class Admission:
             raise Refusal("this is not the database to which the subscription is bound")
 
     @contextmanager
-    def requested(self, event_id: str | None, *, is_named: bool = False) -> Iterator[None]:
-        """While the context is open, admit this event however old it is, because an operator has asked for it.
+    def requested(self, *event_ids: str | None, are_named: bool = False) -> Iterator[None]:
+        """While the context is open, admit these events however old they are, because an operator has asked for them.
 
-        If it `is_named` by its id, and not just one of many, admit it also with a reused key.
+        If they `are_named` by their ids, and not just some of many, admit them also with a reused key.
         """
-        self._requested[event_id] = is_named
+        self._requested |= dict.fromkeys(event_ids, are_named)
         try:
             yield
         finally:
-            self._requested.pop(event_id, None)
+            for event_id in event_ids:
+                self._requested.pop(event_id, None)
 
     async def check(self, transaction: Transaction) -> None:
         """Raise Refusal if this receiver must not store anything now."""
@@ -157,7 +158,7 @@ class Admission:
         # Pruning has deleted the inbox rows of events this old, so the inbox cannot recognise such an event as a
         # duplicate, and the handler would get it twice. Only an Orbit that was restored from a backup delivers one.
         too_old = {event.event_id for event in events if event.occurred_at <= pruned_until}
-        return errors | {event_id: InvalidEvent(_PRUNED_REASON) for event_id in too_old - self._requested.keys()}
+        return errors | {event_id: ProbablyHandled(_PRUNED_REASON) for event_id in too_old - self._requested.keys()}
 
     async def check_notes(self, transaction: Transaction) -> None:
         """Raise Refusal after a rename, during a rebuild, or if only another instance has a handler."""

@@ -10,9 +10,10 @@ from orbit.protocol.json.values import new_id
 from receiver.app import exactly_once
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import Outcome
+from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.quarantine.refusal import RefusedEvent
-from receiver.core.quarantine.retry import retry_event
+from receiver.core.quarantine.retry import retry_in_queue
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.repair.discards import discard_events
 from receiver.core.settings import DEFAULT_NAME
@@ -154,7 +155,8 @@ async def test_a_discarded_result_is_an_end_without_success_until_it_is_stored(f
     await flows.commit(task("late", "a"))
     await flows.checks().check_due()
     assert [await flows.state(key) for key in ("last", "tidy", "late")] == [HELD, RELEASED, HELD]
-    await retry_event(UncheckedStore(flows.lane(), **SCOPE, on_result=Handler(app)), quarantine, delivery_id)
+    async with InboxQueue(UncheckedStore(flows.lane(), **SCOPE, on_result=Handler(app))) as queue:
+        await retry_in_queue(queue, quarantine, delivery_id)
     assert [await flows.state(key) for key in ("last", "late")] == [RELEASED, RELEASED]
 
 

@@ -1,4 +1,4 @@
-"""What `receiver quarantine retry` leaves alone, and how long it waits for the handler."""
+"""What `receiver quarantine retry` leaves alone, how it stores many results, and how long it waits for the handler."""
 
 import asyncio
 import os
@@ -7,11 +7,36 @@ import pytest
 
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from tests.support.receiver.handlers import failing_handler
+from tests.support.wire.events import an_id
+
+LOG = "CREATE TABLE log (position INT AUTO_INCREMENT PRIMARY KEY, number INT NOT NULL)"
 
 
 async def slow(transaction, event):
     await failing_handler.on_result(transaction, event)
     await asyncio.sleep(float(os.environ["SLOW_S"]))  # the handler's work, during which its session is idle
+
+
+async def writes_log(transaction, event):
+    await transaction.execute("INSERT INTO log (number) VALUES (:number)", {"number": int(event.key)})
+
+
+async def reads_log(transaction, event):
+    await transaction.fetch("SELECT COUNT(*) FROM log")
+    await writes_log(transaction, event)
+
+
+async def many_refused(history, keys):
+    """Return the deliveries of results with these keys, the oldest first."""
+    await history.sql(LOG)
+    delivery_ids = [an_id(number, kind="d") for number in range(1, len(keys) + 1)]
+    for number, (key, delivery_id) in enumerate(zip(keys, delivery_ids, strict=True), 1):
+        await history.refuse(history.forgotten(number, key=key), delivery_id)
+    return delivery_ids
+
+
+async def logged(history):
+    return [row["number"] for row in await history.sql("SELECT number FROM log ORDER BY position")]
 
 
 async def refused(history):
@@ -30,6 +55,36 @@ async def test_all_skips_what_the_handler_has_probably_had(history):
 
     answer = await history.run(f"quarantine retry {delivery_id}")
     assert (answer.code, await history.orders()) == (0, {event.task_id: 1})
+
+
+@pytest.mark.parametrize(("handler", "shares"), [("writes_log", True), ("reads_log", False)])
+async def test_many_results_are_stored_in_order_around_one_that_still_fails(history, handler, shares):
+    numbers = [number for number in range(150) if number != 100]
+    delivery_ids = await many_refused(history, [str(number) if number in numbers else "bad" for number in range(150)])
+
+    answer = await history.run("quarantine retry --all --json", RECEIVER_HANDLER=f"{__name__}:{handler}")
+
+    outcomes = ["applied" if number in numbers else "handler_failed" for number in range(150)]
+    printed = [(line["delivery_id"], line["outcome"]) for line in answer.objects]
+    assert (answer.code, printed) == (1, list(zip(delivery_ids, outcomes, strict=True)))
+    assert await logged(history) == numbers
+    (inserts,) = await history.sql("SELECT COUNT(DISTINCT accepted_at) AS count FROM receiver_inbox")
+    assert (inserts["count"] < len(numbers)) == shares
+    (failure,) = await history.sql("SELECT delivery_id, detail FROM receiver_failures WHERE detail <> ''")
+    assert (failure["delivery_id"], "ValueError" in failure["detail"]) == (delivery_ids[100], True)
+
+
+async def test_a_discarded_or_unknown_result_keeps_its_place_among_named_ones(history):
+    first, discarded, last = await many_refused(history, ["1", "2", "3"])
+    await history.run(f"quarantine discard {discarded}")
+    unknown = an_id(9, kind="d")
+
+    command = f"quarantine retry {last} {discarded} {unknown} {first} {last} --json"
+    answer = await history.run(command, RECEIVER_HANDLER=f"{__name__}:writes_log")
+
+    outcomes = [line["outcome"] for line in answer.objects]
+    assert (answer.code, outcomes) == (1, ["applied", "discarded", "unknown", "applied", "duplicate"])
+    assert await logged(history) == [3, 1]
 
 
 @pytest.mark.parametrize("seconds", [STORE_TIMEOUT_S + 2, pytest.param(40, marks=pytest.mark.long)])

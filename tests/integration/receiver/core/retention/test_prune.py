@@ -12,8 +12,9 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from receiver.core.inbox.outcome import Applied, EventConflict
+from receiver.core.inbox.queue import InboxQueue
 from receiver.core.quarantine.refusal import RefusedEvent
-from receiver.core.quarantine.retry import retry_event
+from receiver.core.quarantine.retry import retry_in_queue
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records import event_sql
 from receiver.core.repair import RepairRefused
@@ -164,9 +165,10 @@ async def test_a_refused_event_cannot_be_stored_twice_after_its_task_was_removed
     # The event that waits for a person is still compared with the one that was stored.
     assert [view["task_id"] for view in await receiver.views()] == [recorded.task_id]
     assert [entry.delivery_id for entry in await quarantine.list_open(10)] == [an_id(2, kind="d")]
-    assert await retry_event(store, quarantine, an_id(1, kind="d")) is None
-    with pytest.raises(EventConflict):
-        await retry_event(store, quarantine, an_id(2, kind="d"))
+    async with InboxQueue(store) as queue:
+        assert await retry_in_queue(queue, quarantine, an_id(1, kind="d")) is None
+        with pytest.raises(EventConflict):
+            await retry_in_queue(queue, quarantine, an_id(2, kind="d"))
 
 
 async def test_without_the_privilege_nothing_is_deleted(receiver: ReceiverDatabase) -> None:

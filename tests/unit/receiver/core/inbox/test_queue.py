@@ -1,6 +1,7 @@
 """The queue in front of a scripted store: what it repeats, in which order, and what ends its tries."""
 
 import asyncio
+import math
 
 import pytest
 
@@ -62,6 +63,21 @@ async def test_a_transaction_gets_at_most_five_seconds_and_never_more_than_the_l
     script = Scripted(FIRST)
     await apply(script, lease_s=lease_s)
     assert script.budgets[0] <= most_s
+
+
+async def test_an_event_with_a_timeout_loses_none_of_it_behind_slow_ones(monkeypatch):
+    script = Scripted(FIRST, FIRST)
+    apply_batch = script.apply_batch
+
+    async def slowly(*arguments):
+        suspend(monkeypatch, 50)
+        return await apply_batch(*arguments)
+
+    script.apply_batch = slowly
+    entries = [Entry(event=entry(number).event, deadline=math.inf, timeout_s=60) for number in (1, 2)]
+    async with InboxQueue(script, batch_size=1, budget_s=60, in_order=True) as queue:
+        assert await decisions(queue, *entries) == [Acknowledge(FIRST)] * 2
+    assert min(script.budgets) > 50
 
 
 async def test_a_drain_ends_the_wait_between_two_tries():
