@@ -55,9 +55,12 @@ class Exchange:
             raise failure
 
     async def send_all(
-        self, texts: list[bytes], *, report_duplicate_at: int | None = None
+        self, texts: list[bytes], *, report_duplicate_at: int | None = None, are_sent: bool = False
     ) -> tuple[list[Result], BaseException | None]:
-        """Return the results up to the first failure, and that failure, which the caller must raise."""
+        """Return the results up to the first failure, and that failure, which the caller must raise.
+
+        If the texts `are_sent`, as the end of a user's text, this only reads their answers.
+        """
         self.refuse_if_over()
         self.statements += len(texts)
         connection = self.connection
@@ -66,9 +69,11 @@ class Exchange:
         self.sending = True
         try:
             async with asyncio.timeout(self._statement_s):
-                joined = len(texts) > 1 and sum(map(len, texts)) <= JOINED_BYTES and await connection.allow_several()
+                joined = are_sent or (
+                    len(texts) > 1 and sum(map(len, texts)) <= JOINED_BYTES and await connection.allow_several()
+                )
                 for number, sql in enumerate(texts, 1):
-                    if joined and results:
+                    if are_sent or (joined and results):
                         result = await connection.next_answer()
                     else:
                         result = await connection.send(b";".join(texts) if joined else sql)

@@ -63,6 +63,14 @@ class Precondition(NamedTuple):
     on_error: Callable[[DatabaseError], None] | None = None
 
 
+class _EarlyAnswer(NamedTuple):
+    """How the query of `require_last` has ended, if it went with a user's statements."""
+
+    precondition: Precondition
+    results: list[Result]
+    failure: Exception | None
+
+
 class Transaction:
     """The transaction that `Lane.run` and `Lane.read` pass to `work`. It cannot be used after `work` has ended.
 
@@ -83,6 +91,8 @@ class Transaction:
         self._precondition: Precondition | None = None
         self._before_commit: list[Callable[[], Awaitable[None]]] = []
         self._last_checks: list[Callable[[], Awaitable[None]]] = []
+        self._last_requirements: list[Callable[[], None]] = []
+        self._early_answer: _EarlyAnswer | None = None
         self._when_over: list[Callable[[Stage], None]] = []
         self.limit: asyncio.Timeout | None = None
         """The time limit of the work and the COMMIT, which the lane sets."""
@@ -219,15 +229,44 @@ class Transaction:
         await self.run_several_as_application([sql], results.append)
         return results[0]
 
-    async def run_several_as_application(self, texts: Sequence[bytes], on_result: Callable[[Result], object]) -> None:
-        """Like `run_as_application`, in one round trip. For more than one, `can_join` must just have agreed.
+    async def run_several_as_application(
+        self, texts: Sequence[bytes], on_result: Callable[[Result], object], *, are_last: bool = False
+    ) -> None:
+        """Like `run_as_application`, in one round trip. With several or `are_last`, `can_join` must just have agreed.
 
         Each result is passed to `on_result` when it arrives. No statement runs after one that has failed.
+
+        If they `are_last`, the query of `require_last` follows them in their text, so that their rows stay locked for
+        one round trip less. Its answer only takes effect in `complete`, so that it is not taken for the user's error.
         """
         self.refuse_if_over()
         if not (self.ran_application and self._connection.as_application):
             await self._run([], then_application=True)
-        await send_user_statements(self._exchange, texts, on_result)
+        if not are_last or (precondition := self._take_last_precondition()) is None:
+            await send_user_statements(self._exchange, texts, on_result)
+            return
+        ours = [(await self.application()).set_back, self._sql(*precondition.query)]
+        await send_user_statements(self._exchange, texts, on_result, then=ours)
+        results, failure = await self._exchange.send_all(ours, are_sent=True)
+        self._connection.as_application = not results
+        if not isinstance(failure, Exception | None):
+            raise failure
+        self._early_answer = _EarlyAnswer(precondition, results[1:], failure)
+
+    def _take_last_precondition(self) -> Precondition | None:
+        for requirement in self._last_requirements:
+            requirement()
+        precondition, self._precondition = self._precondition, None
+        return precondition
+
+    def _hear_early_answer(self) -> bool:
+        """Raise like `_run` would have. Return whether there was an answer, which then no longer counts."""
+        answer, self._early_answer = self._early_answer, None
+        if answer is not None:
+            self._hear(answer.precondition, answer.results)
+            if answer.failure is not None:
+                raise answer.failure
+        return answer is not None
 
     def set_row_lock_timeout(self, seconds: int | None = None) -> str:
         """Return the statement that lets further ones wait so long for a row, or with None, as long as usual."""
@@ -265,16 +304,26 @@ class Transaction:
         self._before_commit.append(action)
 
     def check_last(self, check: Callable[[], Awaitable[None]]) -> None:
-        """Like `before_commit`, but after all of those actions, which may write. `check` may use `require`."""
+        """Like `before_commit`, but after all of those actions, which may write."""
         self._last_checks.append(check)
 
+    def require_last(self, requirement: Callable[[], None]) -> None:
+        """Have a precondition checked after the last write. `requirement` passes it to `require` when it is due.
+
+        It can be called more than once. No quote in the query may follow a backslash; see `_prepare_session`.
+        """
+        self._hear_early_answer()  # it does not cover this one
+        self._last_requirements.append(requirement)
+
     async def complete(self) -> None:
-        """Run the actions from `before_commit` in order, and then those from `check_last`. Only for the lane."""
+        """Run the actions from `before_commit` in order, and then the last checks. Only for the lane."""
         for action in self._before_commit:
             await action()
+        if not self._hear_early_answer():
+            self._precondition = self._take_last_precondition()
         for check in self._last_checks:
             await check()
-        if self._last_checks:
+        if self._last_checks or self._last_requirements:
             await self.check_precondition()
 
     def when_over(self, action: Callable[[Stage], None]) -> None:
@@ -298,6 +347,7 @@ class Transaction:
         self, statements: Sequence[BoundStatement], *, report_duplicate: bool = False, then_application: bool = False
     ) -> list[Result]:
         """Run statements with our settings. Changes of the settings, and the precondition, share their round trip."""
+        self._hear_early_answer()
         self.refuse_if_over()
         switch = [(await self.application()).set_statement] if then_application else []
         precondition, self._precondition = self._precondition, None

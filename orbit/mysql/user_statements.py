@@ -18,18 +18,22 @@ CANCELLED: Final = "a statement was cancelled"
 
 
 async def send_user_statements(
-    exchange: Exchange, texts: Sequence[bytes], on_result: Callable[[Result], object]
+    exchange: Exchange, texts: Sequence[bytes], on_result: Callable[[Result], object], then: Sequence[bytes] = ()
 ) -> None:
-    """Send them as one text, and pass each result on when it arrives. A cancellation closes the connection."""
+    """Send them as one text, and pass each result on when it arrives. A cancellation closes the connection.
+
+    The text ends with our statements in `then`. If this returns, the caller must read their answers at once.
+    """
     connection = exchange.connection
     exchange.sending = True
     try:
         # OceanBase also splits a text at some semicolons that MySQL's rules put inside a comment.
         if exchange.is_oceanbase and any(b";" in text for text in texts):
             await connection.forbid_several()
+        whole = [*texts, *then]
         for number in range(1, len(texts) + 1):
-            result = await (connection.send(SEPARATOR.join(texts)) if number == 1 else connection.next_answer())
-            exchange.check(result, more=number < len(texts))
+            result = await (connection.send(SEPARATOR.join(whole)) if number == 1 else connection.next_answer())
+            exchange.check(result, more=number < len(whole))
             on_result(result)
     except BaseException as error:
         exchange.sending = False

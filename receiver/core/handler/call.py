@@ -138,6 +138,10 @@ class Handler:
         self._garbage = CollectionBySize()
         self._write_follow_ups = follow_up_writer_of(handler) if isinstance(handler, Router) else None
 
+    @property
+    def has_follow_ups(self) -> bool:
+        return self._write_follow_ups is not None
+
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
         """Group the events into calls: one for each event, and one for all events of a batch function.
 

@@ -45,6 +45,8 @@ if TYPE_CHECKING:
 MAX_QUEUED_BYTES: Final = 64 * 1024 * 1024
 """As much as one statement may have by MySQL's default. `execute_later` cannot wait, so it refuses a call more."""
 
+_LAST_QUERY_BYTES: Final = 4096
+"""Room for what the transaction adds to the text of its last statements."""
 _BYTES_BESIDE_TEXT: Final = 128
 """The memory of an `Outgoing`, of its string's header and of its place in the queue."""
 
@@ -158,19 +160,23 @@ class Pipeline:
         """Send the queue while no call runs, and then these statements. Raises HandlerFailed, and as `send` does."""
         await self._flush(*then)
 
+    async def flush_last(self) -> None:
+        """Like `flush`, if no write is to follow. The fence's query can then share the round trip."""
+        await self._flush(are_last=True)
+
     async def has_lasting_write(self) -> bool:
         """Flush, and return whether the transaction has a write that no rollback undoes. MySQL then gives a warning."""
         *_, rollback = await self._flush("SAVEPOINT `is all undone`", "ROLLBACK TO `is all undone`")
         return bool(rollback.warning_count)
 
-    async def _flush(self, *then: str) -> list[Result]:
+    async def _flush(self, *then: str, are_last: bool = False) -> list[Result]:
         try:
-            return await self.send([*self.take_queued(), *map(Outgoing, then)])
+            return await self.send([*self.take_queued(), *map(Outgoing, then)], are_last=are_last)
         except StatementFailed:
             self.raise_failure()
             raise
 
-    async def send(self, statements: Sequence[Outgoing]) -> list[Result]:
+    async def send(self, statements: Sequence[Outgoing], *, are_last: bool = False) -> list[Result]:
         """Run statements up to the first error, and return the results of those that were not queued.
 
         Raises NotAllowed, the driver's errors, and StatementFailed once the transaction cannot commit. The error of a
@@ -182,12 +188,16 @@ class Pipeline:
             self.transaction.refuse_if_over()
             texts: list[bytes] = []
             answers: list[Result] = []
+            ends_work = False
             try:
                 texts = await self._next_texts(waiting)
-                await self._round_trip(texts, answers, list(islice(waiting, len(texts))))
+                ends_work = are_last and len(texts) == len(waiting) and await self._can_extend(texts, waiting[-1])
+                await self._round_trip(texts, answers, list(islice(waiting, len(texts))), ends_work=ends_work)
             except Exception as error:
                 results += self._take_answered(waiting, answers)
-                if self._prepare_retry(waiting, error, was_joined=len(texts) > 1):
+                if not waiting:  # it is the error of the transaction's own query
+                    raise
+                if self._prepare_retry(waiting, error, was_joined=len(texts) > 1 or ends_work):
                     continue
                 # Without texts, a statement could not be prepared, and ours always can.
                 failed = waiting[0] if texts else next((each for each in waiting if not each.is_ours), waiting[0])
@@ -199,7 +209,7 @@ class Pipeline:
                     raise
                 raise self._stop_at(queued, as_sqlalchemy_error(error, failed.sql)) from None
             except BaseException:
-                self._stopped_at = waiting[len(answers)].queued
+                self._stopped_at = waiting[len(answers)].queued if len(answers) < len(waiting) else None
                 raise
             results += self._take_answered(waiting, answers)
         return results
@@ -223,7 +233,9 @@ class Pipeline:
     def _note_turn(self) -> None:
         self.has_turn = True
 
-    async def _round_trip(self, texts: list[bytes], answers: list[Result], statements: list[Outgoing]) -> None:
+    async def _round_trip(
+        self, texts: list[bytes], answers: list[Result], statements: list[Outgoing], *, ends_work: bool
+    ) -> None:
         def take_answer(answer: Result) -> None:
             if (on_answer := statements[len(answers)].on_answer) is not None:
                 on_answer()
@@ -234,7 +246,7 @@ class Pipeline:
         if is_first and users:
             self.first_sent_at = sent_at
         try:
-            await self.transaction.run_several_as_application(texts, take_answer)
+            await self.transaction.run_several_as_application(texts, take_answer, are_last=ends_work)
         except asyncio.CancelledError:
             self.unanswered_s = self.clock.now() - sent_at
             raise
@@ -283,9 +295,20 @@ class Pipeline:
         self._error = queued.locate(error)
         return failure
 
+    @property
+    def _joined_bytes(self) -> int:
+        return min(JOINED_BYTES, self.application.max_allowed_packet // 2)
+
+    async def _can_extend(self, texts: list[bytes], last: Outgoing) -> bool:
+        """Whether statements of the transaction can follow these texts in their round trip."""
+        has_room = sum(len(text) + len(SEPARATOR) for text in texts) + _LAST_QUERY_BYTES <= self._joined_bytes
+        # On OceanBase, further checks take that round trip anyway.
+        is_possible = has_room and not self.transaction.is_oceanbase and self._can_join(last)
+        return is_possible and await self.transaction.can_join()
+
     async def _next_texts(self, waiting: deque[Outgoing]) -> list[bytes]:
         """Return the first statement, and those that can share its round trip."""
-        limit = min(JOINED_BYTES, self.application.max_allowed_packet // 2)
+        limit = self._joined_bytes
         chosen = [waiting[0].sql]
         if len(waiting) > 1:
             # Only two are examined at first, or a list behind a proxy that joins none would take quadratic time.

@@ -120,12 +120,19 @@ class Statements(Protocol):
     async def flush(self) -> None:
         """Send what is queued, and lock the turn if that was asked for. Raises HandlerFailed and StatementFailed."""
 
+    async def flush_last(self) -> None:
+        """Like `flush`, if no write is to follow."""
+
 
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them.
 
     `receiver.core.handler.call.Handler` implements this.
     """
+
+    @property
+    def has_follow_ups(self) -> bool:
+        """Whether `conclude` may write."""
 
     def function_for(self, event: Event) -> Function | None:
         """Return the function for an event, without calling it. Raises HandlerFailed for an unknown type of task."""
@@ -339,8 +346,8 @@ class HandlerCalls:
         """Say that `handle` will be called for several events that must commit together, and one of them may read."""
         self._must_run_alone = True
 
-    async def handle(self, transaction: Transaction, events: Sequence[Event]) -> None:
-        """Call the handler for these events. Safe to cancel."""
+    async def handle(self, transaction: Transaction, events: Sequence[Event], *, ends_work: bool = False) -> None:
+        """Call the handler for these events. With `ends_work`, no write follows theirs. Safe to cancel."""
         events_by_call = self._on_result.split(events)
         if not events_by_call:
             return
@@ -365,12 +372,13 @@ class HandlerCalls:
                         self._allowed_s = min(self._allowed_s, self._short_s(call_events))
                         limit.reschedule(self._clock.to_loop_time(started_at + self._allowed_s))
                     statements.deadline = started_at + self._allowed_s
+                    is_last = call_events is events_by_call[-1]
                     # A short try must find out whose statement waits, so it shares no round trip.
-                    flushes = call_events is events_by_call[-1] or self._short_s is not None
+                    flushes = is_last or self._short_s is not None
                     with self._timing(call_events, statements, limit, started_at):
                         await self._call(transaction, call_events, statements)
                         if flushes and statements.queued_count:
-                            await self._flush(statements)
+                            await self._flush(statements, is_last=is_last and ends_work)
         self.on_returned()
 
     def _are_separable(self, events_by_call: Sequence[Sequence[Event]]) -> bool:
@@ -398,10 +406,10 @@ class HandlerCalls:
             locked_at = started_at  # any call but the first runs under the locks of those before it
         self.spans.append(Span(events, ended_at - locked_at, locked_at - started_at, is_shared=is_batch_function))
 
-    async def _flush(self, statements: Statements) -> None:
+    async def _flush(self, statements: Statements, *, is_last: bool) -> None:
         started_at, events = self._now(), statements.queued_events
         self.has_only_queued = statements.first_sent_at is None
-        await statements.flush()
+        await (statements.flush_last() if is_last else statements.flush())
         self.spans.append(Span(events, self._now() - started_at, is_shared=True))
 
     @contextmanager

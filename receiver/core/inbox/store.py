@@ -292,7 +292,7 @@ class Store:
             calls.note_opening(of_turn)
             highest = dict(answers[len(writes) + len(ranking) - 1].rows) if ranking else {}
             outdated = self._find_outdated(related, earlier_names, highest)
-            await self._call_handler(calls, transaction, for_handler, outdated)
+            await self._call_handler(calls, transaction, for_handler, outdated, ends_work=True)
         return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
 
     async def handle_stored(self, events: Sequence[Event], calls: HandlerCalls, transaction: Transaction) -> int:
@@ -309,7 +309,7 @@ class Store:
         highest = dict(answers[len(ranking) - 1].rows) if ranking else {}
         outdated = self._find_outdated(related, earlier_names, highest)
         try:
-            await self._call_handler(calls, transaction, events, outdated)
+            await self._call_handler(calls, transaction, events, outdated, ends_work=False)
         except _Conflicts as unknown:
             raise next(iter(unknown.args[0].values())) from None
         return len(events) - len(outdated)
@@ -349,7 +349,13 @@ class Store:
         return outdated
 
     async def _call_handler(
-        self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event], outdated: Set[str]
+        self,
+        calls: HandlerCalls,
+        transaction: Transaction,
+        events: Sequence[Event],
+        outdated: Set[str],
+        *,
+        ends_work: bool,
     ) -> None:
         current = [event for event in events if event.event_id not in outdated]
         # The types are checked this late because a duplicate or stale event needs no function, and must not fail for
@@ -357,7 +363,8 @@ class Store:
         unknown = {event.event_id: error for event in current if (error := unknown_type_failure(self.on_result, event))}
         if unknown:
             raise _Conflicts(unknown)
-        await calls.handle(transaction, current)
+        has_follow_ups = self.on_result is not None and self.on_result.has_follow_ups
+        await calls.handle(transaction, current, ends_work=ends_work and not has_follow_ups)
         if self.on_result is not None:
             # Flows and Celery's states have their own rules for the order, and need the end of every task.
             await self.on_result.conclude(transaction, events)

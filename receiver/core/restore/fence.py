@@ -172,9 +172,9 @@ class Fence:
         transaction.when_over(lambda _: self._events_stored.set())
         if self._can_pause and self.went_back:
             raise Refusal(_RESTORING_REASON)
-        transaction.check_last(partial(self._check_before_commit, transaction, self._state))
+        transaction.require_last(partial(self._check_before_commit, transaction, self._state))
 
-    async def _check_before_commit(self, transaction: Transaction, fence_state: FenceState | None) -> None:
+    def _check_before_commit(self, transaction: Transaction, fence_state: FenceState | None) -> None:
         self._read_with_next_statement(transaction, fence_state)
         if transaction.ran_application:  # a handler's call can last for seconds
             self.guard(transaction)

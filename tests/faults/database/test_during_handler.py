@@ -6,10 +6,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from orbit.error_numbers import SYNTAX_ERROR
 from orbit.mysql.errors import NotCommitted
 from orbit.sandbox.mysql.server import admin_cursor
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.outcome import InvalidEvent
+from receiver.core.inbox.outcome import HandlerFailed, InvalidEvent
 from receiver.core.inbox.store import Store
 from receiver.core.records import state
 from receiver.core.restore import fence
@@ -24,6 +25,7 @@ from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.fixtures.database import NAME, PATIENT
 from tests.support.receiver.fixtures.restores import HANDLER
 from tests.support.wire.events import an_event, an_id
+from toxiproxy import MySQLProxy
 
 CREDIT = "UPDATE accounts SET cents = cents + 1"
 WAITING_FOR_TABLE = (
@@ -35,13 +37,14 @@ WAITING_FOR_TABLE = (
 class Instance:
     """A receiver's store with its checks. The handler can be held before it credits the account."""
 
-    def __init__(self, receiver, variables, halt=None):
+    def __init__(self, receiver, variables, halt=None, dsn=None):
+        self.statement = CREDIT
         self.settings = load_consume_settings(variables)
         self.lane = receiver.lane(times=PATIENT)
         self.fence = fence.Fence(self.settings.scope, halt)
         self._admission = Admission(self.settings, self.fence.require)
         handler = self.settings.handler and Handler(self._credit)
-        self._store = Store(receiver.lane(times=PATIENT), **self._admission.for_store | {"on_result": handler})
+        self._store = Store(receiver.lane(dsn, times=PATIENT), **self._admission.for_store | {"on_result": handler})
         self._called, self._held = asyncio.Event(), asyncio.Lock()
 
     async def start(self):
@@ -52,7 +55,7 @@ class Instance:
     async def _credit(self, transaction, _event):
         self._called.set()
         async with self._held:
-            transaction.execute_later(CREDIT)
+            transaction.execute_later(self.statement)
 
     def event(self, number):
         return an_event(number, task_id=an_id(number), queue_id=self.settings.scope["queue_id"])
@@ -166,6 +169,53 @@ async def test_a_restore_is_noticed_until_the_last_write(receiver, instance):
 
     with pytest.raises(Refusal):
         await instance.commit(work)
+
+
+async def test_the_fence_shares_the_round_trip_of_queued_writes(receiver, variables, instance):
+    async with MySQLProxy(*receiver.dsns.admin.hosts[0]) as proxy:
+        dsn = receiver.dsns.admin.with_host("127.0.0.1", proxy.port)
+        counted = await Instance(receiver, variables | HANDLER, dsn=dsn).start()
+        await counted.store(1)
+        before = proxy.round_trips(1)
+        await counted.store(2)
+        assert proxy.round_trips(1) - before == len(["the inbox", "the call's writes and the fence", "COMMIT"])
+    assert await cents(receiver) == 2
+
+
+@pytest.mark.parametrize("restore", ["DELETE FROM 0_receiver_fence", "DROP TABLE 0_receiver_fence"])
+async def test_a_restore_is_noticed_while_a_queued_write_waits(receiver, instance, restore):
+    await instance.store(1)
+    async with admin.session(receiver.dsns.admin) as application:
+        await application.sql("BEGIN")
+        await application.sql("SELECT cents FROM accounts FOR UPDATE")
+        storing = instance.store(2)
+        await receiver.until_waiting(1)
+        await receiver.sql(restore)
+        await application.sql("COMMIT")
+    with pytest.raises(Refusal):
+        await storing
+    assert (await cents(receiver), instance.fence.went_back) == (1, True)
+
+
+async def test_a_wait_for_the_fence_can_be_cancelled_after_queued_writes(receiver, instance):
+    await instance.store(1)
+    async with admin.session(receiver.dsns.admin) as loader:
+        await loader.sql("LOCK TABLES 0_receiver_fence WRITE")
+        storing = instance.store(2)
+        await eventually(lambda: receiver.sql(WAITING_FOR_TABLE), bool)
+        storing.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await storing
+    await instance.store(2)
+    assert await cents(receiver) == 2
+
+
+async def test_a_queued_write_ahead_of_the_fence_keeps_its_own_error(receiver, instance):
+    await instance.store(1)
+    instance.statement = "UPDATE accounts SET"
+    with pytest.raises(HandlerFailed) as raised:
+        await instance.store(2)
+    assert (raised.value.errno, "SESSION" in str(raised.value.error)) == (SYNTAX_ERROR, False)
 
 
 async def test_the_fence_is_raised_after_a_slow_handler(receiver, instance, monkeypatch):

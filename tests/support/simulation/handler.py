@@ -17,6 +17,7 @@ HANG_S = 20
 
 class Functions:
     split = Handler.split
+    has_follow_ups = False
 
     def __init__(self, history):
         self._history = history
@@ -114,6 +115,8 @@ class Pipeline:
 
     async def flush(self):
         await (self.take_turn() if self._needs_turn and not self.has_turn else self.send([], ()))
+
+    flush_last = flush
 
     async def send_as_one(self, steps, events):
         is_first = self.first_sent_at is None and not self.queued
