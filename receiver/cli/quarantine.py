@@ -65,9 +65,9 @@ def show() -> None:
 def retry() -> None:
     """Store refused events after their cause was removed.
 
-    Each is stored by the same rules and in the same transaction as an event that has just arrived, and your own
-    function in RECEIVER_HANDLER is called. This needs the settings of `receiver consume`. An event that is still
-    refused stays where it is. Orbit then has the stored ones as acknowledged. It refuses to run during a restore.
+    They are stored in order, by the same rules as events that have just arrived, and your own function in
+    RECEIVER_HANDLER is called. This needs the settings of `receiver consume`. An event that is still refused stays
+    where it is. Orbit then has the stored ones as acknowledged. It refuses to run during a restore.
 
     Your function gets a minute for each event. --all skips an event that is no newer than pruned ones, because your
     function has probably had it. To store that one, name its id.

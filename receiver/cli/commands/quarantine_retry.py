@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from contextlib import aclosing, asynccontextmanager
 from itertools import groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.connection.hosts import Hosts
@@ -119,8 +120,8 @@ async def _store_events(
     stored_ids: list[str] = []
     async with _open_writer(settings) as writer:
         quarantine = writer.quarantine
-        # The list has the newest first, but events are stored in their original order.
-        entries = [] if delivery_ids else reversed(await quarantine.list_entries())
+        # The list is by the last refusal, but events are stored in the order in which they first arrived.
+        entries = [] if delivery_ids else sorted(await quarantine.list_entries(), key=attrgetter("first_seen_at"))
         states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
         discarded_in_orbit = await find_orbit_discards(ids_in_state(QuarantineState.OPEN, states))
         states |= dict.fromkeys(discarded_in_orbit, QuarantineState.DISCARDED)

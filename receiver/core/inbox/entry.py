@@ -33,7 +33,7 @@ class Entry(RetryState):
     is_requested: bool = False
     """Whether an operator has asked for this try, so that the event is stored even if it was discarded before."""
     timeout_s: float | None = None
-    """With this, an event without a lease has no deadline while it waits for others, and then gets so much time."""
+    """With this, an event without a lease gets its deadline only when it is the first of a batch."""
     is_discarded: bool | None = None
     is_stored: bool | None = None
     """Both are None until the queue has asked. `is_stored` only sizes batches: the transaction looks for itself."""
@@ -50,10 +50,10 @@ class Entry(RetryState):
         """Whether the event may be committed. A caller needs this if it is cancelled before it gets the decision."""
         return self.sent or self.in_doubt
 
-    def begin_try(self, now: float) -> None:
-        self.sent = True
-        if self.timeout_s is not None and not self.tries:  # a batch that has failed for another event does not count
-            self.deadline = now + self.timeout_s
+    def start_timeout(self, now: float) -> None:
+        if self.timeout_s is not None:
+            self.deadline, self.timeout_s = now + self.timeout_s, None
+            self.schedule(now)
 
     def schedule(self, now: float, delay_s: float = 0.0) -> None:
         """Set when the next try may begin, and by when it must, so that a transaction still fits into the lease."""

@@ -256,6 +256,7 @@ class InboxQueue:
                 break
             if not (batch := self._waiting.take_batch(self._running.values(), now)):
                 break
+            batch[0].start_timeout(now)
             deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in batch) - now)
             calls = self._create_calls(batch, deadline)
             task = loop.create_task(self._store_batch(batch, deadline, calls), name="receiver-store")

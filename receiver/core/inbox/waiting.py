@@ -187,7 +187,7 @@ class WaitingEntries:
                     skipped.append(entry)
                     break
                 max_entries = min(max_entries, entry.largest_batch)
-                entry.begin_try(now)
+                entry.sent = True
                 batch.append(entry)
             else:
                 skipped.append(entry)

@@ -74,6 +74,15 @@ async def test_many_results_are_stored_in_order_around_one_that_still_fails(hist
     assert (failure["delivery_id"], "ValueError" in failure["detail"]) == (delivery_ids[100], True)
 
 
+async def test_a_result_that_has_failed_again_stays_ahead_of_later_ones(history):
+    first, _ = await many_refused(history, ["1", "2"])
+    await history.refuse(history.forgotten(1, key="1"), first)
+
+    await history.run("quarantine retry --all", RECEIVER_HANDLER=f"{__name__}:writes_log")
+
+    assert await logged(history) == [1, 2]
+
+
 async def test_a_discarded_or_unknown_result_keeps_its_place_among_named_ones(history):
     first, discarded, last = await many_refused(history, ["1", "2", "3"])
     await history.run(f"quarantine discard {discarded}")
