@@ -72,7 +72,7 @@ def retry() -> None:
     Your function gets a minute for each event. --all skips an event that is no newer than pruned ones, because your
     function has probably had it. To store that one, name its id.
 
-    The exit code is 0 if all events are stored, and 1 otherwise.
+    The exit code is 0 if all events are stored, and 1 otherwise. You can interrupt the command, and repeat it to go on.
     """
 
 

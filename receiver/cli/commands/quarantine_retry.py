@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from itertools import groupby
-from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import configure_logging
-from orbit.sdk import OrbitClient, OrbitError, Subscription
+from orbit.runtime.shutdown import shutdown_signals
+from orbit.sdk import DeliveryState, OrbitClient, OrbitError, Subscription
 from orbit.sdk.task_ids import has_orbit_form
 from orbit.terminal.lines import word
 from orbit.terminal.printer import Printer
@@ -20,8 +21,9 @@ from receiver.cli.commands.quarantine import ids_in_state, require_ids_or_option
 from receiver.core.command.inspection import (
     find_orbit_discards,
     open_tables,
+    try_orbit_request,
 )
-from receiver.core.command.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
+from receiver.core.command.run import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_USAGE, fail, print_stderr, with_settings
 from receiver.core.fatal_errors import explain_error
 from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, ProbablyHandled, Undecided
 from receiver.core.inbox.queue import InboxQueue
@@ -31,6 +33,7 @@ from receiver.core.quarantine.retry import BY_HAND_S, BY_HAND_TIMES, record_fail
 from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair import reports
+from receiver.core.restore.deliveries import find_deliveries
 from receiver.core.restore.fence import Fence
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.admission import Admission
@@ -42,13 +45,15 @@ from receiver.core.setup.tables import ALL_TABLES, check_tables
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 
-    from receiver.core.quarantine.retry import RetryVerdict
+    from receiver.core.quarantine.retry import Retried
     from receiver.core.settings import ConsumeSettings
 
 _PAGE_SIZE: Final = 64
 """So many events are read together, which limits the memory that they need."""
+_STOP_TIMEOUT_S: Final = 5.0
 
 _DISCARDED: Final = "to store it all the same, add --include-discarded"
+_READ_DETAILS: Final = "for the details of one, run: receiver quarantine show DELIVERY_ID --show-error"
 _PROBABLY_HANDLED: Final = (
     "results of its time were pruned, so your handler has probably had it; discard it, or check your rows and name its"
     " id in place of --all"
@@ -117,55 +122,87 @@ async def _store_events(
     """
     configure_logging("ERROR")
     printer = Printer(as_json, one_by_one=True)
-    stored_ids: list[str] = []
-    async with _open_writer(settings) as writer:
-        quarantine = writer.quarantine
-        # The list is by the last refusal, but events are stored in the order in which they first arrived.
-        entries = [] if delivery_ids else sorted(await quarantine.list_entries(), key=attrgetter("first_seen_at"))
-        states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
-        discarded_in_orbit = await find_orbit_discards(ids_in_state(QuarantineState.OPEN, states))
-        states |= dict.fromkeys(discarded_in_orbit, QuarantineState.DISCARDED)
-        chosen_ids = delivery_ids or ids_in_state(QuarantineState.OPEN, states)
-        left_out = set() if include_discarded else set(ids_in_state(QuarantineState.DISCARDED, states))
+    stored_ids: set[str] = set()
 
-        def show(delivery_id: str, result: dict[str, str]) -> None:
-            printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+    def show(fields: dict[str, str | None]) -> None:
+        printer.members({name: word(value) for name, value in fields.items() if value is not None})
 
+    async def store_chosen() -> None:
         for is_left_out, group in groupby(chosen_ids, key=left_out.__contains__):
             if is_left_out:
                 for delivery_id in group:
-                    show(delivery_id, {"outcome": "discarded", "reason": _DISCARDED})
+                    show({"delivery_id": delivery_id, "outcome": "discarded", "reason": _DISCARDED})
                 continue
-            async with aclosing(writer.retry(list(group), are_named=are_named)) as verdicts:
-                async for delivery_id, verdict in verdicts:
-                    if isinstance(verdict, Applied):
-                        stored_ids.append(delivery_id)
-                    show(delivery_id, await _conclude(quarantine, delivery_id, verdict, is_intended))
-        await _report_stored(settings, quarantine, stored_ids)
-    if set(stored_ids) != set(chosen_ids):
-        raise SystemExit(EXIT_FAILURE)
+            async with aclosing(writer.retry(list(group), are_named=are_named)) as ends:
+                async for end in ends:
+                    if isinstance(end.verdict, Applied):
+                        stored_ids.add(end.delivery_id)
+                    outcome = await _conclude(quarantine, end, is_intended)
+                    show({"delivery_id": end.delivery_id, **outcome, "key": end.key})
+
+    async with _open_writer(settings) as writer:
+        quarantine = writer.quarantine
+        candidates = delivery_ids or await quarantine.open_ids_in_order()
+        discarded = await _find_discarded(quarantine, candidates)
+        chosen_ids = delivery_ids or [delivery_id for delivery_id in candidates if delivery_id not in discarded]
+        left_out = set() if include_discarded else discarded
+        if not delivery_ids:
+            await _report_stored(settings, quarantine, await _find_unreported(quarantine))
+        # Orbit must also learn what an interrupted run has stored, or `status` would count that as failed.
+        with shutdown_signals(_STOP_TIMEOUT_S, _report_interruption) as shutdown:
+            is_done = await shutdown.unless(store_chosen())
+            if not is_done:  # more may be committed than was printed
+                stored_ids.update(ids_in_state(QuarantineState.STORED, await quarantine.read_states(chosen_ids)))
+            await _report_stored(settings, quarantine, sorted(stored_ids))
+    if unstored := set(chosen_ids) - stored_ids:
+        count = f"not stored: {len(unstored)} of {len(set(chosen_ids))}"
+        print_stderr(f"{count}; {_READ_DETAILS}" if is_done else count)
+        raise SystemExit(EXIT_FAILURE if is_done else _report_interruption())
+
+
+def _report_interruption(_signals: int = 1) -> int:
+    print_stderr("error: interrupted; to go on, repeat the command")
+    return EXIT_INTERRUPTED
+
+
+async def _find_discarded(quarantine: Quarantine, delivery_ids: Sequence[str]) -> set[str]:
+    states = await quarantine.read_states(delivery_ids)
+    in_orbit = await find_orbit_discards(ids_in_state(QuarantineState.OPEN, states))
+    return in_orbit.union(ids_in_state(QuarantineState.DISCARDED, states))
+
+
+async def _find_unreported(quarantine: Quarantine) -> list[str]:
+    """Return the stored results that Orbit still counts as failed, as after an earlier run was killed."""
+    if not (stored_ids := await quarantine.stored_ids()):
+        return []
+    deliveries = await try_orbit_request(
+        partial(find_deliveries, delivery_ids=stored_ids), "it is not known whether Orbit was told of earlier retries"
+    )
+    return [delivery.delivery_id for delivery in deliveries or () if delivery.state is not DeliveryState.ACKED]
 
 
 class _Writer(NamedTuple):
     """Stores events of the quarantine, with the checks of a delivery."""
 
     quarantine: Quarantine
-    queue: InboxQueue
+    store: Store
+    batch_size: int | None
     admission: Admission
     fence: Fence
 
-    async def retry(self, delivery_ids: Sequence[str], *, are_named: bool) -> AsyncGenerator[tuple[str, RetryVerdict]]:
+    async def retry(self, delivery_ids: Sequence[str], *, are_named: bool) -> AsyncGenerator[Retried]:
         """Like `retry_in_order`, for any number of events. Raises Refusal if none of them may be stored now."""
-        for start in range(0, len(delivery_ids), _PAGE_SIZE):
-            page = delivery_ids[start : start + _PAGE_SIZE]
-            await self._check()
-            named = await self.quarantine.read_event_ids(page if are_named else [])
-            with self.admission.requested(*named.values(), are_named=True):
-                async with aclosing(retry_in_order(self.queue, self.quarantine, page)) as verdicts:
-                    async for delivery_id, verdict in verdicts:
-                        yield delivery_id, verdict
-                        if isinstance(verdict, Undecided) and delivery_id != page[-1]:
-                            await self._check()
+        async with InboxQueue(self.store, batch_size=self.batch_size, budget_s=BY_HAND_S, in_order=True) as queue:
+            for start in range(0, len(delivery_ids), _PAGE_SIZE):
+                page = delivery_ids[start : start + _PAGE_SIZE]
+                await self._check()
+                named = await self.quarantine.read_event_ids(page if are_named else [])
+                with self.admission.requested(*named.values(), are_named=True):
+                    async with aclosing(retry_in_order(queue, self.quarantine, page)) as ends:
+                        async for end in ends:
+                            yield end
+                            if isinstance(end.verdict, Undecided) and end.delivery_id != page[-1]:
+                                await self._check()
 
     async def _check(self) -> None:
         """The store makes these checks too, but would fail for each event in turn."""
@@ -187,11 +224,9 @@ async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[_Writer]:
     async with (
         Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry", hosts=hosts) as lane,
         Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry-aside", hosts=hosts) as side_lane,
-        InboxQueue(
-            Store(lane, **admission.for_store), batch_size=settings.batch_size, budget_s=BY_HAND_S, in_order=True
-        ) as queue,
     ):
-        yield _Writer(Quarantine(side_lane, **settings.scope), queue, admission, fence)
+        store = Store(lane, **admission.for_store)
+        yield _Writer(Quarantine(side_lane, **settings.scope), store, settings.batch_size, admission, fence)
 
 
 async def _report_stored(settings: ConsumeSettings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
@@ -228,9 +263,10 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
 
 
 async def _conclude(
-    quarantine: Quarantine, delivery_id: str, verdict: RetryVerdict, is_intended: Callable[[HandlerFailed], bool]
+    quarantine: Quarantine, end: Retried, is_intended: Callable[[HandlerFailed], bool]
 ) -> dict[str, str]:
     """Record a handler's new failure. Return the outcome, with a reason if the event is not stored."""
+    delivery_id, verdict, _ = end
     if isinstance(verdict, Applied):
         return {"outcome": verdict.outcome}
     if verdict is None:

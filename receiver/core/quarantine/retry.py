@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.errors import InvalidJSON, InvalidValue
@@ -29,22 +29,29 @@ BY_HAND_S: Final = 60
 BY_HAND_TIMES: Final = LaneTimes(statement_s=BY_HAND_S, wait_timeout_s=BY_HAND_S + 2)
 """For its lane, so that MySQL keeps the session while the handler takes its time."""
 
-RetryVerdict: TypeAlias = "Applied | EventRefused | Undecided | None"
-"""None means that the quarantine has no entry for the delivery."""
+_Verdict: TypeAlias = "Applied | EventRefused | Undecided | None"
+
+
+class Retried(NamedTuple):
+    """How a retry has ended. `verdict` is None if the quarantine has no entry for the delivery. `key` is the task's."""
+
+    delivery_id: str
+    verdict: _Verdict
+    key: str | None
 
 
 async def retry_in_order(
     queue: InboxQueue, quarantine: Quarantine, delivery_ids: Sequence[str]
-) -> AsyncGenerator[tuple[str, RetryVerdict]]:
+) -> AsyncGenerator[Retried]:
     """Store these quarantined events for a command, in batches where their calls allow that.
 
-    Yield each delivery with its verdict, in the given order. Each event has BY_HAND_S. The queue must be `in_order`,
-    and goes on meanwhile, so it cannot share the quarantine's lane.
+    Yield each one's end, in the given order. Each event has BY_HAND_S. The queue must be `in_order`, and goes on
+    meanwhile, so it cannot share the quarantine's lane.
 
     Use it with `aclosing`. Raises like `retry_in_queue`, except for what is a verdict. Safe to cancel and to repeat.
     """
     rows = await quarantine.read_all(delivery_ids)
-    verdicts: dict[int, RetryVerdict] = {}
+    verdicts: dict[int, _Verdict] = {}
     entries = []
     for position, delivery_id in enumerate(delivery_ids):
         if delivery_id not in rows:
@@ -66,7 +73,7 @@ async def retry_in_order(
                     if isinstance(decision, Acknowledge):
                         stored, _ = rows[delivery_ids[entry.position]]
                         await _accept(quarantine, stored, entry.event)
-            yield delivery_id, verdicts[position]
+            yield Retried(delivery_id, verdicts[position], rows[delivery_id][0].key if delivery_id in rows else None)
     await quarantine.erase_failures_of(delivery_ids)
 
 

@@ -8,6 +8,7 @@ digest.
 from __future__ import annotations
 
 import dataclasses
+from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -16,6 +17,7 @@ import msgspec
 from orbit.protocol import marker
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
+from orbit.protocol.json.values import parse_any_time
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.quarantine.failure import Failure
 from receiver.core.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
@@ -26,7 +28,6 @@ from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-    from datetime import datetime
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -288,6 +289,15 @@ class Quarantine:
         rows = await RowReader(self.lane, self.scope, budget_s).fetch(quarantine.OPEN_IDS)
         return {quarantine.QuarantinedIds(*row).delivery_id for row in rows}
 
+    async def open_ids_in_order(self) -> list[str]:
+        """Return the open entries in the order in which their events occurred. Those without a valid time come last."""
+        rows = await self._fetch(quarantine.OPEN_OCCURRED_AT)
+        return [delivery_id for _, delivery_id in sorted((_time_in(text), delivery_id) for delivery_id, text in rows)]
+
+    async def stored_ids(self) -> list[str]:
+        """Return the entries whose events are stored, unless they were discarded before."""
+        return [delivery_id for (delivery_id,) in await self._fetch(quarantine.STORED_IDS)]
+
     async def open_hand_backs(self, delivery_ids: Collection[str]) -> AsyncIterator[tuple[str, Event]]:
         """Yield those open entries that may be hand-backs, with their events, unless these cannot be parsed."""
         for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
@@ -369,6 +379,13 @@ class Quarantine:
 
     async def _execute(self, statement: Statement, **parameters: str) -> None:
         await self.lane.run(lambda tx: tx.execute(statement, {**self.scope, **parameters}), budget_s=CALL_S)
+
+
+def _time_in(text: str | None) -> datetime:
+    try:
+        return parse_any_time(text or "", "occurred_at")[0]
+    except InvalidValue:
+        return datetime.max.replace(tzinfo=UTC)
 
 
 def _entry_from_row(row: Sequence[Any]) -> QuarantineEntry:

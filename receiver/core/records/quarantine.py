@@ -42,11 +42,11 @@ DISCARDED_SIZES: Final = sql(
     "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
-OCCURRED_AT: Final = sql(
-    "SELECT JSON_UNQUOTE(JSON_EXTRACT(IF(JSON_VALID(event), event, '{}'), '$.occurred_at'))"
-    " FROM receiver_quarantine FORCE INDEX (PRIMARY) WHERE $scope AND delivery_id IN ($ids)"
-)
+_OCCURRED_AT: Final = "JSON_UNQUOTE(JSON_EXTRACT(IF(JSON_VALID(event), event, '{}'), '$.occurred_at'))"
 """An invalid event can have any text there, or NULL."""
+OCCURRED_AT: Final = sql(
+    f"SELECT {_OCCURRED_AT} FROM receiver_quarantine FORCE INDEX (PRIMARY) WHERE $scope AND delivery_id IN ($ids)"
+)
 REMOVE_DISCARDED: Final = sql(
     "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
     " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"
@@ -161,10 +161,10 @@ OPEN_IDS: Final = sql(
     f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_FROM_OPEN} ORDER BY delivery_id"
 )
 """There are about `MAX_EVENTS` open rows at most."""
-FAILING_OCCURRED_AT: Final = sql(
-    "SELECT JSON_UNQUOTE(JSON_EXTRACT(IF(JSON_VALID(event), event, '{}'), '$.occurred_at'))"
-    f" {_FROM_OPEN} AND reason IN ('handler_failed', 'unavailable')"
-)
+OPEN_OCCURRED_AT: Final = sql(f"SELECT delivery_id, {_OCCURRED_AT} {_FROM_OPEN}")
+STORED_IDS: Final = sql(f"SELECT delivery_id {_FROM_SCOPE} AND discarded_at IS NULL AND {IS_STORED}")
+"""These count towards `MAX_EVENTS` too."""
+FAILING_OCCURRED_AT: Final = sql(f"SELECT {_OCCURRED_AT} {_FROM_OPEN} AND reason IN ('handler_failed', 'unavailable')")
 """The times of the valid events that a fix can still store."""
 DISCARDED: Final = sql(f"SELECT event_id {_FROM_SCOPE} AND discarded_at IS NOT NULL")
 MAX_DISCARDED_COUNTED: Final = 2 * MAX_EVENTS

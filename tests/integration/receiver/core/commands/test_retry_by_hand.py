@@ -2,9 +2,12 @@
 
 import asyncio
 import os
+import signal
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from orbit.protocol.json.values import format_time
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from tests.support.receiver.handlers import failing_handler
 from tests.support.wire.events import an_id
@@ -31,7 +34,8 @@ async def many_refused(history, keys):
     await history.sql(LOG)
     delivery_ids = [an_id(number, kind="d") for number in range(1, len(keys) + 1)]
     for number, (key, delivery_id) in enumerate(zip(keys, delivery_ids, strict=True), 1):
-        await history.refuse(history.forgotten(number, key=key), delivery_id)
+        occurred_at = format_time(datetime(2030, 1, 1, tzinfo=UTC) + timedelta(seconds=number / 4))
+        await history.refuse(history.forgotten(number, key=key, occurred_at=occurred_at), delivery_id)
     return delivery_ids
 
 
@@ -60,13 +64,14 @@ async def test_all_skips_what_the_handler_has_probably_had(history):
 @pytest.mark.parametrize(("handler", "shares"), [("writes_log", True), ("reads_log", False)])
 async def test_many_results_are_stored_in_order_around_one_that_still_fails(history, handler, shares):
     numbers = [number for number in range(150) if number != 100]
-    delivery_ids = await many_refused(history, [str(number) if number in numbers else "bad" for number in range(150)])
+    keys = [str(number) if number in numbers else "bad" for number in range(150)]
+    delivery_ids = await many_refused(history, keys)
 
     answer = await history.run("quarantine retry --all --json", RECEIVER_HANDLER=f"{__name__}:{handler}")
 
     outcomes = ["applied" if number in numbers else "handler_failed" for number in range(150)]
-    printed = [(line["delivery_id"], line["outcome"]) for line in answer.objects]
-    assert (answer.code, printed) == (1, list(zip(delivery_ids, outcomes, strict=True)))
+    printed = [(line["delivery_id"], line["key"], line["outcome"]) for line in answer.objects]
+    assert (answer.code, printed) == (1, list(zip(delivery_ids, keys, outcomes, strict=True)))
     assert await logged(history) == numbers
     (inserts,) = await history.sql("SELECT COUNT(DISTINCT accepted_at) AS count FROM receiver_inbox")
     assert (inserts["count"] < len(numbers)) == shares
@@ -74,13 +79,37 @@ async def test_many_results_are_stored_in_order_around_one_that_still_fails(hist
     assert (failure["delivery_id"], "ValueError" in failure["detail"]) == (delivery_ids[100], True)
 
 
-async def test_a_result_that_has_failed_again_stays_ahead_of_later_ones(history):
-    first, _ = await many_refused(history, ["1", "2"])
-    await history.refuse(history.forgotten(1, key="1"), first)
+async def test_an_old_result_that_was_refused_last_is_stored_first(history):
+    await many_refused(history, ["2", "3"])
+    await history.refuse(history.forgotten(9, key="1", occurred_at="2030-01-01T00:00:00Z"), an_id(9, kind="d"))
 
     await history.run("quarantine retry --all", RECEIVER_HANDLER=f"{__name__}:writes_log")
 
-    assert await logged(history) == [1, 2]
+    assert await logged(history) == [1, 2, 3]
+
+
+async def stops_at_second(transaction, event):
+    if await transaction.fetch("SELECT 1 FROM orders"):
+        os.kill(os.getpid(), getattr(signal, os.environ["STOP_WITH"]))
+        await asyncio.Future()
+    await failing_handler.on_result(transaction, event)
+
+
+@pytest.mark.parametrize("stop", ["SIGINT", "SIGTERM", "SIGKILL"])
+async def test_orbit_learns_what_an_interrupted_run_has_stored(history, stop):
+    first, _ = await refused(history)
+    second = await history.result("PENDING")
+    await history.refuse(second, (await history.delivery_of(second))["delivery_id"])
+
+    async def states():
+        return [(await history.delivery_of(event))["state"] for event in (first, second)]
+
+    answer = await history.run("quarantine retry --all", RECEIVER_HANDLER=f"{__name__}:stops_at_second", STOP_WITH=stop)
+    assert (answer.code, await history.orders()) == (-signal.SIGKILL if stop == "SIGKILL" else 130, {first.task_id: 1})
+    assert await states() == ["PENDING" if stop == "SIGKILL" else "ACKED", "PENDING"]
+
+    assert (await history.run("quarantine retry --all")).code == 0
+    assert (await states(), await history.orders()) == (["ACKED"] * 2, {first.task_id: 1, second.task_id: 1})
 
 
 async def test_a_discarded_or_unknown_result_keeps_its_place_among_named_ones(history):

@@ -166,6 +166,7 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: ReceiverDatab
     for statement in (
         table.RECORD_REPEAT, table.COUNT, table.FIND_REUSABLE, table.REUSE, table.LIST, table.READ, table.OPEN_IDS,
         table.DISCARD, table.SET_DIGEST, table.SEARCH, table.STATES, table.DISCARDED_AMONG, view_sql.LAST_EVENTS,
+        table.OPEN_OCCURRED_AT, table.STORED_IDS,
     ):  # fmt: skip
         sql = statement.sql({name: given[name] for name in set(statement.names)}).decode()
         plan = await receiver.sql(f"EXPLAIN FORMAT=TRADITIONAL {sql.replace('%', '%%')}")
