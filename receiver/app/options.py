@@ -128,13 +128,13 @@ def build_schedule(name: str, handler: RegisteredHandler, options: TaskOptions) 
     _check_timing(name, options)
     try:
         msgspec.convert(name, Name)  # the schedule has the task's name, which must fit Orbit's type for it
-        check_payload(name, handler, options.get("payload"))
+        payload = check_payload(name, handler, options.get("payload"))
     except msgspec.ValidationError:
         raise InvalidConfiguration(f"task {name}: the name of a schedule has at most 64 characters") from None
     except InvalidRequest as error:
         raise InvalidConfiguration(f"{error}; give the schedule's tasks one with payload=") from None
     schedule_options = {key: value for key, value in options.items() if key not in _WORKER_OPTIONS}
-    return {"name": name, "handler": name, "payload": None, **schedule_options}
+    return {"name": name, "handler": name, **schedule_options, "payload": payload}
 
 
 def _check_timing(name: str, options: TaskOptions) -> None:

@@ -2,7 +2,7 @@
 
 Payloads and results travel as JSON, and are decoded into the annotated types. So a value can *arrive changed*, for
 example if its type has no annotation. That causes a warning. But a value that would be falsified is refused; see
-`orbit.sdk.usercode.changes`.
+`orbit.sdk.usercode.changes`. A model with unset fields is sent with a list of them; see `orbit.protocol.json.unset`.
 
 A *reader* is a decoder for one of the types that a result is read as.
 """
@@ -17,14 +17,17 @@ import typing
 import warnings
 from contextlib import suppress
 from decimal import Decimal
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.json.decoding import Decoder, path_of, unreadable
 from orbit.protocol.json.hints import classes_in, is_model, keys_read
+from orbit.protocol.json.unset import with_unset
+from orbit.protocol.limits import Limits
 from orbit.protocol.result import RESULT_BYTES_MAX
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import EXPLICIT_NONE, register
@@ -33,7 +36,7 @@ from orbit.sdk.usercode.changes import Change, first_change
 from orbit.sdk.usercode.definitions import awaited, hint_of, unwritable, warn
 from orbit.sdk.usercode.exceptions import logs_details
 from orbit.sdk.usercode.functions import called, is_awaitable, was_awaited
-from orbit.sdk.usercode.results import Unfit, payload_of, size_of
+from orbit.sdk.usercode.results import Unfit, payload_of, size_of, text_of
 from receiver.core.handler.guard import Advice
 
 if TYPE_CHECKING:
@@ -44,6 +47,9 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 _LOOKS_LIKE_CONTEXT: Final = re.compile(r"^_|^c$|context|ctx", re.IGNORECASE)
+
+_ENCRYPTED_BYTES_MAX: Final = RESULT_BYTES_MAX * 3 // 4 - 1024
+"""What certainly fits into a result as a ciphertext in base64, with its envelope."""
 
 # The logger of all other failures of tasks, so that the same filters and alerts apply.
 _standard_log: Final = logging.getLogger("orbit.sdk.runner.call")
@@ -101,27 +107,36 @@ def label_explicit_none(handler: RegisteredHandler, options: Options) -> Options
     return options | {"labels": labels}
 
 
-def check_payload(name: str, handler: RegisteredHandler, payload: object) -> None:
-    """Raise InvalidRequest if the worker would refuse the payload or get a false one, and warn of another change."""
+def check_payload(name: str, handler: RegisteredHandler, payload: object) -> object:
+    """Return the payload to send, and warn if it would arrive changed.
+
+    Raises InvalidRequest if the worker would refuse the payload or get a false one.
+    """
     check_size(payload)
     try:
-        arrived = handler.read(payload_of(payload))  # encode it as JSON, and decode it as the worker would
+        arrived = handler.read(text := payload_of(payload))  # as the worker would
     except msgspec.ValidationError as error:
         raise InvalidRequest(f"payload of {name}: {error}") from None
     except Unfit:
-        return  # the payload has no JSON; building its outbox row raises an error that names the part
+        return payload  # it has no JSON; building its outbox row raises an error that names the part
     if payload is None:
-        return
+        return None
     if handler.ignores_payload:
         if arrived:
             raise InvalidRequest(f"payload of {name}: the function has no parameter for it; add one, or give none")
-        return
+        return payload
     # A warning goes to the log, and a dict's keys can be user data. So it only names them if the operator has allowed
     # details in the log.
-    if change := first_change(payload, arrived, handler.payload.kind, name_keys=logs_details()):
-        if change.remedy:
-            raise InvalidRequest(f"payload of {name} would arrive changed: {change.text}; {change.remedy}")
+    compare = partial(first_change, payload, hint=handler.payload.kind, name_keys=logs_details(), is_payload=True)
+    change = compare(arrived)
+    if change and not change.remedy and (listed := with_unset(text, payload, [arrived])):
+        with suppress(msgspec.ValidationError):
+            change, payload = compare(handler.read(listed)), msgspec.Raw(listed)
+    if change and change.remedy:
+        raise InvalidRequest(f"payload of {name} would arrive changed: {change.text}; {change.remedy}")
+    if change:
         warn(f"payload of {name} would arrive changed: {change.text}")
+    return payload
 
 
 def with_decoded_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
@@ -185,12 +200,13 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
 
 def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable[Decoder]]) -> RegisteredHandler:
     """Wrap a handler so that `check_result` sees its return value. Only the worker has that value before encoding."""
+    room = RESULT_BYTES_MAX if key_id_in(handler.capability.handler_version) is None else _ENCRYPTED_BYTES_MAX
 
     def checked(value: object) -> object:
         # A decorator can hide that a function is async, so look at what it has returned, as Orbit's worker does. A
         # coroutine that has already been started (`was_awaited`) cannot be awaited here, and is passed on unchecked.
         if not is_awaitable(value):
-            return check_result(handler.capability.handler, value, readers)
+            return check_result(handler.capability.handler, value, readers, room)
         if not was_awaited(value):
             return finish(value)
         return value
@@ -201,12 +217,13 @@ def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable
     return dataclasses.replace(handler, function=lambda *arguments: checked(handler.function(*arguments)))
 
 
-def check_result(name: str, value: object, readers: Callable[[], Iterable[Decoder]]) -> object:
-    """Return the value, or a `FalseResult` if a reader would get a false one. Warn of any other change.
+def check_result(name: str, value: object, readers: Callable[[], Iterable[Decoder]], room: int) -> object:
+    """Return the result to report, or a `FalseResult` if a reader would get a false one. Warn of any other change.
 
-    The task's work is done, so this raises no Exception, which `retry_on` could take for a certain failure.
+    The task's work is done, so this raises no Exception, which `retry_on` could take for a certain failure. And if
+    the lists of unset fields would take the result beyond `room` bytes or another limit, it goes without them.
     """
-    changes = _find_result_changes(value, readers)
+    value, changes = _prepare_result(value, readers, room)
     if falsifying := next((change for change in changes if change.remedy), None):
         _standard_log.error("result of %s would arrive changed: %s; %s", name, falsifying.text, falsifying.remedy)
         return FalseResult()
@@ -218,17 +235,28 @@ def check_result(name: str, value: object, readers: Callable[[], Iterable[Decode
     return value
 
 
-def _find_result_changes(value: object, readers: Callable[[], Iterable[Decoder]]) -> list[Change]:
+def _prepare_result(value: object, readers: Callable[[], Iterable[Decoder]], room: int) -> tuple[object, list[Change]]:
     # Errors are not reported here. Orbit's runner reports a value that is too large or has no JSON, and a value that
     # does not fit its type fails when the result is read.
-    changes: list[Change | None] = []
+    changes: list[Change] = []
     if value is not None and size_of(value) <= RESULT_BYTES_MAX:
         with suppress(Exception):
             text = payload_of(value)
-            for reader in readers():
-                arrived = reader.decode(text)
-                changes.append(first_change(value, arrived, reader.kind, name_keys=logs_details()))
-    return [change for change in changes if change]
+            arrivals, changes = _read_result(value, text, readers())
+            if changes and (listed := with_unset(text, value, arrivals)) and len(listed) <= room:
+                text_of(result := msgspec.Raw(listed), Limits())  # only to raise if it is too deep
+                return result, _read_result(value, listed, readers())[1]
+    return value, changes
+
+
+def _read_result(value: object, text: bytes, readers: Iterable[Decoder]) -> tuple[list[object], list[Change]]:
+    """Return what the readers would get, and how that differs from the value."""
+    arrivals, changes = [], []
+    for reader in readers:
+        with suppress(Exception):
+            arrivals.append(arrived := reader.decode(text))
+            changes.append(first_change(value, arrived, reader.kind, name_keys=logs_details()))
+    return arrivals, [change for change in changes if change]
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:

@@ -248,7 +248,7 @@ class Task(Generic[T, R, F]):
             options = label_explicit_none(self._base_handler, options)
         elif payload is UNSET:
             payload = None
-        check_payload(self.name, self._base_handler, payload)
+        payload = check_payload(self.name, self._base_handler, payload)
         self._check_exactly_once(options)
         is_encrypted = should_encrypt(self.name, self._encrypted) or self._inherits_encryption(payload, key)
         key = generate_key(self.name) if key is None else key

@@ -9,5 +9,6 @@ typed       reads values as people type them
 enums       enums to which a newer Orbit can add values
 decoding    reads a payload or result into a user's type
 hints       inspects such a type
+unset       carries which fields of a Pydantic model were never set
 fractions   reads a fraction as a Decimal that is written back as a number
 """

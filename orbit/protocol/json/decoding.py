@@ -13,6 +13,7 @@ import msgspec
 
 from orbit.protocol.json.fractions import fraction_text, read_fraction
 from orbit.protocol.json.hints import classes_in, is_model, keys_read, stands_for_time, time_class
+from orbit.protocol.json.unset import decode_with_unset, may_list_unset
 
 
 class ValidationError(msgspec.ValidationError, ValueError):
@@ -47,6 +48,11 @@ class Decoder:
 
     def decode(self, text: str | bytes) -> Any:
         """Raises msgspec.ValidationError, which is also a ValueError. The path in its text has no data."""
+        if may_list_unset(text) and msgspec.Raw not in classes_in(self.kind):  # Raw passes the JSON on to its reader
+            return decode_with_unset(text, self._read)
+        return self._read(text)
+
+    def _read(self, text: str | bytes) -> Any:
         try:
             if self._adapter is None:
                 return self._decode(text)

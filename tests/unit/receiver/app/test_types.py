@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Annotated, Any, Literal, TypedDict
-from uuid import UUID
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -186,6 +186,38 @@ class Patch(BaseModel):
     email: str | None = None
 
 
+class Frozen(BaseModel, frozen=True):
+    name: str = ""
+
+
+class Order(BaseModel, extra="forbid"):
+    id: UUID = Field(default_factory=uuid4, validation_alias="Id")
+    tax: Decimal = Decimal("10.50")
+    tags: list[str] = []
+    patches: dict[int, Patch] = {}
+
+
+class Renaming(BaseModel):
+    dog: Dog
+
+    @pydantic.field_validator("dog", mode="before")
+    @classmethod
+    def renamed(cls, dog):
+        return {"toys": dog["old"]}
+
+
+class RenamingItems(BaseModel):
+    dogs: list[Annotated[Dog, pydantic.BeforeValidator(lambda dog: {"toys": dog["old"]})]]
+
+
+class Shouting(BaseModel, alias_generator=str.upper):
+    charge: Charge
+
+
+class Household(BaseModel):
+    dog: Dog
+
+
 class Price(BaseModel):
     amount: float | Decimal
 
@@ -226,12 +258,6 @@ def test_numbers_are_remembered_while_they_are_used_and_no_longer():
 changes = pytest.mark.parametrize(
     ("kind", "payload", "part"),
     [
-        (Charge, {"cents": 100, "curency": "JPY"}, "$.curency"),
-        (list[Charge], [Charge(1), Refund(1, reason="late")], "$[1].reason"),
-        (Typed, {"id": "a", "more": 1}, "$.more"),
-        (Tagged, {"userId": 1, "user_id": 2}, "$.user_id"),
-        (dict[str, Dog], {"a": {"toy": {}}}, "$.a.toy"),
-        (Home, {"pet": {"fullName": "a", "age": 3}, "since": "2026-01-02"}, "$.pet.age"),
         (Any, {"price": Decimal("2.5")}, "Decimal at $.price"),
         (dict, {"at": NOON}, "datetime at $.at"),
         (Any, {1: "a"}, "key"),
@@ -242,12 +268,43 @@ changes = pytest.mark.parametrize(
         (Doubling, Doubling(1), "$.n"),
         (Open, {"data": Decimal("2.5")}, "Decimal at $.data"),
         (Light, Colour.RED, "Colour at $ arrives as Light"),
-        (Patch, Patch(name="private"), "unset field $.email"),
-        (dict[str, list[Patch]], {"a": [Patch(name="a", email=None), Patch(email="private")]}, "$.a[1].name"),
-        (Home, Home(Dog(), NOON.date()), "unset field $.pet.toys"),
+        (frozenset[Frozen], frozenset({Frozen()}), "unset field $[...].name"),
+        (Renaming, {"dog": {"old": {}}}, "$.dog.old"),
+        (RenamingItems, {"dogs": [{"old": {}}]}, "$.dogs[0].old"),
+        (Shouting, {"CHARGE": {"CENTS": 1}}, "$.charge.CENTS"),
         (dict[float | Decimal, int], {Decimal("2.5"): 1}, "as a key, the Decimal at $ arrives as float"),
     ],
 )
+
+
+dropped = pytest.mark.parametrize(
+    ("kind", "payload", "part"),
+    [
+        (Charge, {"cents": 100, "curency": "JPY"}, "$.curency"),
+        (list[Charge], [Charge(1), Refund(1, reason="late")], "$[1].reason"),
+        (Typed, {"id": "a", "more": 1}, "$.more"),
+        (Tagged, {"userId": 1, "user_id": 2}, "$.user_id"),
+        (dict[str, Dog], {"a": {"toy": {}}}, "$.a.toy"),
+        (Home, {"pet": {"fullName": "a", "age": 3}, "since": "2026-01-02"}, "$.pet.age"),
+        (Household, {"dog": {"toy": {}}}, "$.dog.toy"),
+        (tuple[Any, Typed], (NOON, {"id": "a", "more": 1}), "$[1].more"),
+    ],
+)
+
+
+@dropped
+def test_a_payload_with_a_field_that_its_type_lacks_is_refused(kind, payload, part, monkeypatch):
+    monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", "1")  # for the keys
+    with pytest.raises(InvalidRequest) as refusal:
+        request(echo(kind), payload)
+    assert part in str(refusal.value)
+
+
+@dropped
+def test_a_result_with_a_field_that_its_type_lacks_is_stored_whole(kind, payload, part):
+    with pytest.warns(RuntimeWarning, match="changed"):
+        stored = returned(returning(payload, kind), Limits()).result
+    assert f'"{part.rpartition(".")[2]}":' in stored
 
 
 falsified = pytest.mark.parametrize(
@@ -323,10 +380,70 @@ def test_a_number_of_a_union_is_named_exactly_if_it_arrives_as_the_other_class(v
     assert of_payload or of_result
 
 
-def test_the_advice_for_unset_fields_keeps_them_unset():
-    payload = Patch(name=None).model_dump(mode="json", by_alias=True, exclude_unset=True)
-    assert arriving(echo(Patch), payload).model_fields_set == {"name"}
-    assert succeeded(echo(Any, Patch), returning(payload, Patch)).model_fields_set == {"name"}
+def set_fields(value):
+    return pydantic.TypeAdapter(Any).dump_python(value, exclude_unset=True)
+
+
+def with_changed_default():
+    order = Order()
+    order.tags.append("late")
+    return order
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Patch, Patch(name=None)),
+        (Patch | None, Patch()),
+        (dict[str, list[Patch]], {"b": [Patch(name="a", email=None), Patch(email="a")], "a": [Patch()]}),
+        (Home, Home(Dog(kind="dog"), NOON.date())),
+        (Order, Order(patches={10: Patch(name="a"), 9: Patch(email="a")})),
+        (Order, with_changed_default()),
+        (pydantic.RootModel[list[Patch]], pydantic.RootModel[list[Patch]]([Patch(name="a")])),
+        (Open, Open(more=1)),
+    ],
+)
+def test_unset_fields_arrive_unset_and_with_the_senders_values(kind, value):
+    task = echo(kind, kind)
+    for arrived in (arriving(task, value), succeeded(task, returning(value, kind))):
+        assert (arrived, set_fields(arrived)) == (value, set_fields(value))
+
+
+def test_unset_fields_stay_unset_when_exactly_once_hands_the_payload_back():
+    def update(patch: Patch): ...
+
+    task = App().task("update", exactly_once=True)(update)
+    payload = request(task, Patch(name="a")).payload
+    handed_back = asyncio.run(task.handler.function(task.handler.read(bytes(payload)), CONTEXT))
+    assert echo(Patch).handler.read(bytes(handed_back["payload"])).model_fields_set == {"name"}
+
+
+def test_unset_fields_of_a_schedules_payload_stay_unset():
+    task = echo(Patch, every_s=60, payload=Patch(name="a"))
+    assert task.handler.read(payload_of(task.schedule["payload"])).model_fields_set == {"name"}
+
+
+def test_unset_fields_stay_unset_in_json_that_is_passed_on():
+    stored = msgspec.json.decode(returned(returning(Patch(name="a"), Patch), Limits()).result)
+    assert arriving(echo(Patch), stored).model_fields_set == {"name"}
+
+
+def test_a_reader_without_the_model_gets_all_fields_of_a_result():
+    result = returning(Patch(name="a"), Patch)
+    assert succeeded(echo(Any, dict), result) == {"name": "a", "email": None}
+    assert Patch.model_validate_json(returned(result, Limits()).result) == Patch(name="a")
+
+
+@pytest.mark.parametrize(("kind", "value"), [(Patch, Patch(name="a", email=None)), (Cat, CAT), (dict, Patch())])
+def test_a_payload_that_needs_no_record_of_unset_fields_keeps_its_json(kind, value):
+    """A key that an earlier release has stored must still find its task."""
+    assert msgspec.json.decode(request(echo(kind), value).payload) == value.model_dump(by_alias=True)
+
+
+def test_a_result_without_room_for_the_record_of_unset_fields_is_stored_without_it():
+    patch = Patch(name="a" * (Limits().result_bytes - len('{"name":"","email":null}')))
+    with pytest.warns(RuntimeWarning, match="unset"):
+        assert succeeded(echo(Any, Patch), returning(patch, Patch)) == patch
 
 
 @pytest.mark.parametrize(
