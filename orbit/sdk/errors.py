@@ -84,7 +84,7 @@ class HTTPError(Refused):
     earlier: EarlierTask | None = None
     """For an IDEMPOTENCY_CONFLICT of `submit_many`: the task with the key, if it has the same queue and type."""
     removed: RemovedTask | None = None
-    """For TASK_REMOVED: what Orbit still knows of the task that had the key."""
+    """For TASK_REMOVED: what Orbit still knows of the task that had the key. None for a schedule's own task."""
     operation_key: str | None = None
     """The request's operation key, if it had one."""
 

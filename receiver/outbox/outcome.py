@@ -42,6 +42,11 @@ _REMOVED_UNDONE: Final = SendResult(
     "its key belongs to a task that has failed, was cancelled or had its result discarded, and that retention has"
     f" removed. {_RUN_ANYWAY}",
 )
+_REMOVED_OCCURRENCE: Final = SendResult(
+    RowState.REFUSED,
+    "its key is that of a schedule's occurrence, which may have run: retention has removed the schedule's tasks of that"
+    f" time. Check your own tables. {_RUN_ANYWAY}",
+)
 
 _PERMANENT_ERRORS: Final = frozenset(
     {ErrorCode.INVALID_ARGUMENT, ErrorCode.IDEMPOTENCY_CONFLICT, ErrorCode.PAYLOAD_TOO_LARGE}
@@ -70,7 +75,7 @@ def classify_answer(
         return SendResult(RowState.SUBMITTED, task_id=result.task.task_id, existed_since=since)
     if not isinstance(result, HTTPError):
         return SendResult(RowState.REFUSED if isinstance(result, InvalidRequest) else RowState.WAITING, str(result))
-    if result.removed is not None:
+    if result.code == ErrorCode.TASK_REMOVED:
         return _classify_removed(result.removed, has_derived_key=has_derived_key)
     if (earlier := result.earlier) is not None:
         if earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL)):
@@ -89,8 +94,10 @@ def classify_answer(
     return SendResult(RowState.REFUSED if is_permanent else RowState.WAITING, reason[:MAX_REASON_LENGTH])
 
 
-def _classify_removed(task: RemovedTask, *, has_derived_key: bool) -> SendResult:
+def _classify_removed(task: RemovedTask | None, *, has_derived_key: bool) -> SendResult:
     """No result will come for such a row. Work that was not done cannot be retried any more, so an operator decides."""
+    if task is None:
+        return _REMOVED_OCCURRENCE
     if not (task.same_payload or has_derived_key):
         return _REMOVED_OTHER_WORK
     if not task.succeeded:

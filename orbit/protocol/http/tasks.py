@@ -461,7 +461,10 @@ class RemovedTask(Struct, frozen=True, gc=False, kw_only=True):
 
 
 class ErrorBody(Struct, frozen=True, gc=False, kw_only=True):
-    """The body of every error response. `request_id` is also in the server's log. TASK_REMOVED comes with `removed`."""
+    """The body of every error response. `request_id` is also in the server's log.
+
+    TASK_REMOVED comes with `removed`, unless the key is that of a schedule's own task.
+    """
 
     code: str
     message: str

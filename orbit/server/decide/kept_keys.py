@@ -7,13 +7,14 @@ key. They are stored for ever, so none of this may change.
 from __future__ import annotations
 
 import hashlib
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.json import strict
 from orbit.protocol.keys import ARGUMENTS_LABEL
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from datetime import datetime
 
 SUBMIT: Final = "tasks.submit"
 RUN: Final = "tasks.run"
@@ -39,6 +40,38 @@ def payload_digests(key: str, queue_id: str, handler: str, payload: bytes, label
 def run_digest(key: str, content_sha256: str) -> str:
     """Return the same for the run of a schedule, whose content is the schedule's name."""
     return _digest(key, content_sha256)[:16]
+
+
+class Span(NamedTuple):
+    """The first and the last planned time of a schedule's removed tasks. `first` has the form 20260329010000."""
+
+    first: str
+    last: datetime
+    last_task_id: str
+
+    @classmethod
+    def of(cls, planned: datetime, task_id: str) -> Span:
+        return cls(_second(planned), planned, task_id)
+
+    def joined(self, other: Span) -> Span:
+        return max(self, other, key=lambda span: span.last)._replace(first=min(self.first, other.first))
+
+    def has(self, planned: datetime) -> bool:
+        return self.first <= _second(planned) and planned <= self.last
+
+
+def span_digest(namespace_id: str, application_id: str, queue_id: str, key: str) -> str:
+    """Return the digest under which the `Span` of an occurrence's schedule is kept."""
+    return _digest(namespace_id, application_id, "schedule.span", queue_id, key.partition("@")[0])[:32]
+
+
+def exemption_digest(namespace_id: str, application_id: str, queue_id: str, key: str) -> str:
+    """Return the digest under which an occurrence is kept that an operator has taken out of its span."""
+    return _digest(namespace_id, application_id, "schedule.exemption", queue_id, key)[:32]
+
+
+def _second(moment: datetime) -> str:
+    return f"{moment.year:04}{moment:%m%d%H%M%S}"
 
 
 def _digest(*parts: str) -> str:

@@ -78,6 +78,11 @@ def name_in(key: str) -> str | None:
     return name
 
 
+def time_in(key: str) -> datetime:
+    """Return the planned time in a key for which `name_in` gives a name. As in our tables, it has no zone."""
+    return parse_time(key.partition("@")[2], "").replace(tzinfo=None)
+
+
 def check_run_key(key: str) -> None:
     """Raise InvalidValue for a key with which an extra task would pass for an occurrence."""
     if name_in(key) is not None:

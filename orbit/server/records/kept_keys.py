@@ -29,6 +29,18 @@ RECEIPTS_WITH_TASKS: Final = Statement(
     " WHERE o.resource_id IN (%s) AND o.kind IN (%s)",
     ("task_ids", "kinds"),
 )
+WITHOUT_RECEIPTS: Final = Statement(
+    f"SELECT t.namespace_id, t.application_id, t.operation_key, t.task_id FROM {tasks} AS t FORCE INDEX (PRIMARY)"
+    f" LEFT JOIN {operations} AS o FORCE INDEX (ix_operations_resource) ON o.resource_id = t.task_id"
+    f" AND o.kind = %s WHERE t.task_id IN (%s) AND o.resource_id IS NULL",
+    ("kind", "task_ids"),
+)
+"""Among tasks with the keys of occurrences, these are a schedule's own, because a backfill has a receipt."""
+SPANS: Final = Statement(
+    f"SELECT key_digest, payload_digest, submitted_at, task_id FROM {kept_keys} FORCE INDEX (PRIMARY)"
+    " WHERE key_digest IN (%s)",
+    ("digests",),
+)
 INSERT: Final = InsertRows(kept_keys, (*KeptKey._fields, "queue_id", "submitted_at"))
 DELETE: Final = Statement(f"DELETE FROM {kept_keys} WHERE key_digest IN (%s)", ("digests",))
 

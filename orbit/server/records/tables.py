@@ -182,6 +182,7 @@ operations: Final = Table(
 )
 kept_keys: Final = Table(
     # What stays of an operation key when its task is removed; see `decide.kept_keys`.
+    # A schedule's own tasks share one row; see `services.removed_occurrences`.
     table_name("kept_keys"),
     metadata,
     Column("key_digest", String(32, collation="ascii_bin"), primary_key=True),

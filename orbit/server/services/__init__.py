@@ -16,6 +16,7 @@ audit                records manual changes
 offers               leases a new delivery in the transaction that creates its event
 retention, removal   remove old tasks, by a queue's setting or at a consumer's request
 kept_keys            keeps, recognises and forgets the operation keys of removed tasks
+removed_occurrences  does the same for a schedule's own tasks, by the span of their times
 histories            finds the histories of tasks that can be removed
 sums                 adds up finished tasks for the overview
 responses            turns rows into responses and pages

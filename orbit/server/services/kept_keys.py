@@ -22,6 +22,7 @@ from orbit.server.offload import offload
 from orbit.server.records import kept_keys as sql
 from orbit.server.records.kept_keys import KeptKey
 from orbit.server.records.keys import labels_of
+from orbit.server.services import removed_occurrences
 from orbit.server.services.access import check_queue
 
 if TYPE_CHECKING:
@@ -121,7 +122,10 @@ async def forget(platform: Platform, caller: Caller, queue_id: str, request: For
         digests, after = await _find_to_forget(tx, caller, queue_id, request)
         if digests and not request.dry_run:
             await tx.execute(sql.DELETE, {"digests": digests})
-        return KeysForgotten(forgotten=len(digests), next=after or UNSET)
+        was_in_span = request.key is not UNSET and await removed_occurrences.exempt(
+            tx, caller, queue_id, request.key, dry_run=request.dry_run
+        )
+        return KeysForgotten(forgotten=len(digests) or int(was_in_span), next=after or UNSET)
 
     return await platform.write(work)
 

@@ -28,7 +28,7 @@ from orbit.server.decide.retention import Rule, done_keys
 from orbit.server.decide.task import COMPLETED
 from orbit.server.records import operations, reservations
 from orbit.server.records import retention as sql
-from orbit.server.services import kept_keys
+from orbit.server.services import kept_keys, removed_occurrences
 from orbit.server.services.histories import due_histories, read_members
 
 if TYPE_CHECKING:
@@ -256,6 +256,7 @@ async def _remove_tasks(tx: Transaction, rule: Rule, tasks: Sequence[Member]) ->
     queue = {"queue_id": rule.queue_id}
     found = [task.task_id for task in tasks]
     await tx.execute(sql.NOTE_REMOVAL, {**queue, "task_ids": found})
+    await removed_occurrences.note(tx, rule.queue_id, tasks)
     event_ids = _column(await tx.fetch(sql.EVENTS, {"task_ids": found}))
     rows = {"tasks": {"task_ids": found}, "events": {"event_ids": event_ids}}
     subscription_ids = _column(await tx.fetch(sql.SUBSCRIPTIONS, queue))

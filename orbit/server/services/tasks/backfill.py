@@ -1,7 +1,8 @@
 """Accept a *backfill*: a submission with the key of an occurrence of a schedule, NAME@TIME.
 
 A schedule writes no receipts, so its task is found by its key. Both sides look while they hold the schedule's lock, and
-the first one makes the task. It only counts if it has the same application, queue and handler.
+the first one makes the task. It only counts if it has the same application, queue and handler. For a task that
+retention has removed, see `services.removed_occurrences`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from orbit.server.records import schedules as sql
 from orbit.server.records.ledger import Ledger
 from orbit.server.services.kept_keys import check_submission
 from orbit.server.services.operations import Conflict, once
+from orbit.server.services.removed_occurrences import check_backfill
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -43,6 +45,7 @@ async def accept(platform: Platform, operation: Operation, task: NewTask, schedu
             if owner == [task.application_id, task.request.handler]:
                 for (payload,) in await tx.fetch(sql.PAYLOAD, {"task_id": task_id}):
                     raise _Fired(task_id, payload)
+        await check_backfill(tx, operation.caller, queue_id, operation.key)
         written = await ledger.create(task)
         ledger.wake_queue()
 

@@ -11,7 +11,6 @@ from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.worker.submission import Submitted
 from orbit.server.services.access import require
-from orbit.server.services.kept_keys import TaskRemoved
 from orbit.server.services.tasks import submit
 from orbit.server.services.workers import new_tasks
 from orbit.server.web import documents
@@ -31,7 +30,10 @@ async def submit_own(platform: Platform, caller: Caller, request: Submit, submit
         made = await submit.submit(platform, caller, request.operation_key, checked, submitter)
     except (InvalidJSON, InvalidValue) as error:
         raise ApiError(ErrorCode.INVALID_ARGUMENT, f"body.task: {error}") from None
-    except TaskRemoved as error:  # a frame has no room for the facts, so the caller must ask over HTTP
+    except ApiError as error:
+        if error.code is not ErrorCode.TASK_REMOVED:
+            raise
+        # A frame has no room for the facts, so the caller must ask over HTTP.
         raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, error.message) from None
     except NotCommitted as error:
         if error.errno != DUPLICATE_KEY:  # only the receipt of the start can exist already

@@ -62,6 +62,25 @@ async def test_a_key_whose_task_has_failed_waits_for_an_operator_who_can_forget_
     await eventually(lambda: runs(site), lambda keys: keys == ["declined", "declined", "paid"])
 
 
+async def test_a_backfill_of_a_removed_occurrence_waits_for_an_operator_who_can_forget_it(site):
+    key = "nightly@2020-01-01T00:00:00Z"
+    await site.run(own="ok")
+    # A schedule's own task has the key of its occurrence, and no receipt.
+    task_id = await site.task_id("own")
+    await site.in_orbit("DELETE FROM operations WHERE resource_id = %s", task_id)
+    await site.in_orbit("UPDATE tasks SET operation_key = %s WHERE task_id = %s", key, task_id)
+    await site.remove(NOTHING)
+
+    await site.shop.commit(jobs.moody.statement(["ok"], key=key))
+
+    row = await decided(site, key)
+    assert (row["state"], await runs(site)) == ("refused", ["own"])
+    for command in row["reason"].replace("KEY", key).partition("run: receiver ")[2].split(" && receiver "):
+        (answer,) = await ran(command, variables=site.variables)
+        assert answer.code == 0, answer
+    await eventually(lambda: runs(site), lambda keys: keys == [key, "own"])
+
+
 @pytest.mark.long
 async def test_other_work_under_a_kept_key_is_refused(site):
     await site.run(paid="ok")

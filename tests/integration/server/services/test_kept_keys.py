@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import uuid
+from functools import partial
 
 import pytest
 
@@ -36,8 +37,9 @@ class Shop:
 
     async def remove(self):
         now = (await self.client.get_removal(self.queue_id)).now
-        while (await self.client.remove_tasks(self.queue_id, RemoveTasks(finished_before=now, failed_before=now))).next:
-            pass
+        request = RemoveTasks(finished_before=now, failed_before=now)
+        while after := (await self.client.remove_tasks(self.queue_id, request)).next:
+            request = RemoveTasks(finished_before=now, failed_before=now, after=after)
 
     async def count(self, table):
         ((count,),) = await sql(self.dsn, f"SELECT COUNT(*) FROM {table} WHERE queue_id = %s", self.queue_id)
@@ -172,3 +174,77 @@ async def test_forgetting_by_age_goes_through_all_pages_and_spares_other_queues(
     assert await sql(shop.dsn, "SELECT 1 FROM kept_keys WHERE queue_id = %s", foreign)
     with pytest.raises(HTTPError, match="INVALID_ARGUMENT"):
         await shop.client.forget_keys(shop.queue_id, ForgetKeys())
+
+
+async def fired(shop, *days):
+    """Let the schedule `nightly` run on these days of January 2020, and delete it."""
+    for day in days:
+        await shop.client.schedule("nightly", "pay", 1, every_s=10_000_000)
+        # With an interval of 1,000 years, the day is the only occurrence that is due.
+        due = "UPDATE schedules SET every_ms = 31536e9, next_at = %s, due_at = next_at WHERE queue_id = %s"
+        await sql(shop.dsn, due, f"2020-01-{day:02}", shop.queue_id)
+        query = "SELECT task_id FROM tasks WHERE queue_id = %s AND operation_key = %s"
+        ((task_id,),) = await eventually(partial(sql, shop.dsn, query, shop.queue_id, on(day)))
+        await shop.end(task_id)
+        await shop.client.delete_schedule("nightly")
+
+
+def on(day, name="nightly"):
+    return f"{name}@2020-01-{day:02}T00:00:00Z"
+
+
+async def is_refused(shop, key):
+    try:
+        await shop.client.submit("pay", 1, key=key)
+    except HTTPError as error:
+        if error.code != "TASK_REMOVED":
+            raise
+        return True
+    return False
+
+
+async def test_a_backfill_is_refused_among_the_removed_tasks_of_its_schedule(shop):
+    for days in ((4,), (2, 3), (6,)):
+        await fired(shop, *days)
+        await shop.remove()
+    assert await shop.count("kept_keys") == 1
+    assert [day for day in range(1, 8) if await is_refused(shop, on(day))] == [2, 3, 4, 5, 6]
+    assert not await is_refused(shop, on(3, "weekly"))
+    assert await shop.count("tasks") == 3
+
+
+async def test_a_backfill_finds_a_task_that_has_outlasted_its_neighbours(shop):
+    await fired(shop, 1, 2, 3)
+    await shop.end((await shop.client.submit("pay", 1, key=on(2))).task_id, "NEEDS_REVIEW")
+    await shop.remove()
+    assert (await shop.client.submit("pay", 1, key=on(2))).created is False
+
+
+async def test_removed_backfills_leave_the_times_between_them_free(shop):
+    for day in (1, 3):
+        await shop.ended(on(day))
+    await shop.remove()
+    assert (await shop.client.submit("pay", 1, key=on(2))).created
+
+
+async def test_forgetting_an_occurrence_lets_it_alone_run_and_only_once(shop):
+    await fired(shop, 1, 3)
+    await shop.remove()
+
+    async def forget(day, **options):
+        return (await shop.client.forget_keys(shop.queue_id, ForgetKeys(key=on(day), **options))).forgotten
+
+    assert (await forget(2, dry_run=True), await is_refused(shop, on(2))) == (1, True)
+    assert [await forget(day) for day in (2, 2, 4)] == [1, 0, 0]
+    await shop.ended(on(2))
+    await shop.remove()
+    assert (await shop.client.submit("pay", 1, key=on(2))).created is False
+    assert [await is_refused(shop, on(day)) for day in (1, 3)] == [True, True]
+
+
+async def test_forgetting_by_age_frees_a_schedule_once_its_last_removed_task_is_that_old(shop):
+    await fired(shop, 1, 3)
+    await shop.remove()
+    for day, stays in ((2, True), (4, False)):
+        await shop.client.forget_keys(shop.queue_id, ForgetKeys(submitted_before=on(day).partition("@")[2]))
+        assert await is_refused(shop, on(3)) is stays
