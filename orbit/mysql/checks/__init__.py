@@ -2,7 +2,8 @@
 
 The receiver and Orbit do this when they start. This package must not contain anything specific to their tables.
 
-profiles   the kinds of servers, and the rules for their settings (no I/O)
-server     compares a server's settings with these rules
-tables     compares the tables with the expected structure
+collations  the repair of tables that were converted to another collation (no I/O)
+profiles    the kinds of servers, and the rules for their settings (no I/O)
+server      compares a server's settings with these rules
+tables      compares the tables with the expected structure
 """

@@ -27,8 +27,10 @@ from sqlalchemy import NullPool, create_engine, inspect, text
 from sqlalchemy.exc import DBAPIError
 
 from orbit.error_numbers import DEADLOCK, LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE
+from orbit.mysql.checks.collations import EXACT_COLLATIONS, conversion_advice, describe_converted
+from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.blocking import CannotConnect, connect
-from orbit.mysql.connection.session import READ_VERSION, is_oceanbase
+from orbit.mysql.connection.session import COLLATION, READ_VERSION, for_server, is_oceanbase
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import NotCommitted, Stage, classify
 from orbit.mysql.explanations import explanation
@@ -60,6 +62,7 @@ READ_BUDGET_S: Final = 5.0
 _LOCK_ERRORS: Final = frozenset({LOCK_WAIT_TIMEOUT, DEADLOCK})
 """A wait has timed out, or would never have ended."""
 _MIGRATE: Final = "`manage.py migrate` or `receiver migrate`" if EMBEDDED else "orbit-admin migrate"
+_DOCTOR: Final = "for the statements that repair a collation, run: receiver doctor"
 _DECLARATION: Final = re.compile(r"Orbit, compatible with ([0-9]{4})")
 _REVISION_FILE: Final = re.compile(r"r([0-9]{4})_")
 _CURRENT: Final = text(
@@ -68,6 +71,10 @@ _CURRENT: Final = text(
 )
 _VISIBLE: Final = text(
     "SELECT table_name FROM information_schema.tables"
+    f" WHERE table_schema = DATABASE() AND table_name IN {tuple(metadata.tables)}"
+)
+_COLLATIONS: Final = text(
+    "SELECT table_name, column_name, collation_name FROM information_schema.columns"
     f" WHERE table_schema = DATABASE() AND table_name IN {tuple(metadata.tables)}"
 )
 _HOLDERS: Final = (
@@ -83,7 +90,7 @@ class MigrationError(Exception):
 
 
 class UnknownSchema(Exception):
-    """The database has the schema of another version, or the account cannot see all of it."""
+    """The database has the schema of another version or a changed one, or the account cannot see all of it."""
 
 
 @cache
@@ -180,6 +187,25 @@ async def _require_all_tables(pool: LanePool) -> None:
             f"the account sees no table {', '.join(hidden)}. Unless a backup is being loaded, GRANT it SELECT, INSERT,"
             " UPDATE and DELETE there"
         )
+
+
+async def check_collations(pool: LanePool) -> None:
+    """Raise UnknownSchema if a table was converted, so that keys such as `a` and `A` can count as one.
+
+    This is for a node's start, and not part of `check_schema`: with that, all running nodes would cease to be ready.
+    Raises the errors of orbit.mysql if the database does not answer. Safe to cancel.
+    """
+    collation = for_server(COLLATION, await pool.read(read_version, budget_s=READ_BUDGET_S))
+    columns = await pool.read(lambda tx: tx.fetch(_COLLATIONS), budget_s=READ_BUDGET_S)
+    allowed = EXACT_COLLATIONS | {collation}
+    # A column that somebody has added may have any collation.
+    converted = sorted(
+        {table for table, name, has in columns if has not in allowed and name in metadata.tables[table].c}
+    )
+    if converted:
+        # The receiver's tables are probably converted too, and `doctor` has the statements for both.
+        advice = _DOCTOR if EMBEDDED else conversion_advice(converted, collation)
+        raise UnknownSchema(f"{describe_converted(converted, collation)}; {advice}")
 
 
 def alembic_config() -> Config:

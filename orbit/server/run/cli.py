@@ -27,7 +27,7 @@ from orbit.runtime.process.loop import run
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from orbit.server.platform import Platform
-from orbit.server.records.migrate import UnknownSchema, check_schema
+from orbit.server.records.migrate import UnknownSchema, check_collations, check_schema
 from orbit.server.run.app import create_app
 from orbit.server.run.command import FAILURE, USAGE, database, fail
 from orbit.server.run.lease import LENGTH, SEPARATE, VARIABLE
@@ -203,6 +203,7 @@ def _log_wait(reason: str) -> None:
 async def _check(pool: LanePool, dsn: DSN) -> None:
     await check_server(pool)
     await check_schema(pool)
+    await check_collations(pool)
     await check_binary_log(dsn)
 
 

@@ -11,7 +11,7 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.server.records import operations
-from orbit.server.records.migrate import check_schema
+from orbit.server.records.migrate import check_collations, check_schema
 from orbit.server.run.fence import refuse_load, wait_for_load
 from orbit.server.services import embedded
 
@@ -71,4 +71,5 @@ async def check_embedded(pool: LanePool, *, waits: bool = False) -> str:
     await (wait_for_load if waits else refuse_load)(pool)
     await check_server(pool)
     await check_schema(pool)
+    await check_collations(pool)
     return await pool.read(embedded.queue_id, budget_s=Limits().transaction_s)

@@ -5,12 +5,14 @@ In a project that shows no sign of using Orbit, the command only checks what `fi
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
 from orbit.mysql.errors import DatabaseError
+from orbit.mysql.lane import Lane
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging, importing_application
 from orbit.runtime.output import write_lines
@@ -24,11 +26,13 @@ from receiver.cli.commands.doctor_database import INBOX_ONLY, diagnose_database
 from receiver.cli.commands.prepare import export_project_handler
 from receiver.cli.commands.status import survey_receiver
 from receiver.core.command.check import Check, CheckState, check_ignored_settings
+from receiver.core.command.collations import check_collations
 from receiver.core.command.orbit_access import get_orbit_variables, may_start_orbit
 from receiver.core.command.run import EXIT_FAILURE, connect_orbit_and_database, run_or_exit
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.fatal_errors import expected_errors, explain_error
 from receiver.core.ignored_settings import check_retention_setting
+from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.retention.requirements import find_unmet_requirements
 from receiver.core.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
 from receiver.core.setup import StartRefused, advice
@@ -74,6 +78,8 @@ def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
         return get_orbit_variables()
     except (StartRefused, DatabaseError) as error:
         _print_check(Check(CheckState.FAILED, "embedded Orbit", explain_error(error)), as_json=as_json)
+        if isinstance(error, StartRefused):
+            run_or_exit(_print_checks(_diagnose_collations(), as_json=as_json))
         raise SystemExit(EXIT_FAILURE) from None
     except SETTINGS_ERRORS as error:
         if may_start_orbit({}):  # whatever the variables say, the project itself asks for an embedded one
@@ -81,6 +87,14 @@ def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
             raise SystemExit(EXIT_FAILURE) from None
         # Go on with the plain environment, so that `diagnose` reports this wrong setting together with all others.
         return VARIABLES
+
+
+async def _diagnose_collations() -> AsyncIterator[Check]:
+    """A node that refuses converted tables refers to this check. Any other failure of it has been printed already."""
+    with suppress(DatabaseError, *SETTINGS_ERRORS):
+        async with Lane(load_dsn(VARIABLES), name="receiver-doctor") as lane:
+            for check in await lane.read(check_collations, budget_s=CALL_TIMEOUT_S):
+                yield check
 
 
 async def _print_checks(checks: AsyncIterator[Check], *, as_json: bool) -> bool:

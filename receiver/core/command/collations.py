@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from orbit.mysql.checks.collations import EXACT_COLLATIONS, conversion_advice, describe_converted
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.checks.tables import read_tables
 from orbit.mysql.connection.session import COLLATION, for_server
 from orbit.protocol.embedded import FENCE_TABLE
 from receiver.core.command.check import Check, CheckState
-from receiver.core.records.migrate import conversion_ddl
 from receiver.core.records.schema import is_our_table, metadata
 from receiver.core.setup.install import read_table_names
 
 if TYPE_CHECKING:
     from orbit.mysql.checks.tables import TableShape
     from orbit.mysql.transaction import Transaction
-
-_ORBIT_COLLATIONS: Final = frozenset({None, COLLATION, "ascii_bin"})
-"""Orbit keeps ids as ASCII. After the repair they have COLLATION, which compares them in the same way."""
 
 
 async def check_collations(transaction: Transaction) -> list[Check]:
@@ -29,17 +26,13 @@ async def check_collations(transaction: Transaction) -> list[Check]:
     if not (converted := sorted(name for name, shape in shapes.items() if _is_converted(name, shape))):
         return []
     collation = for_server(COLLATION, await read_version(transaction))
-    statements = [conversion_ddl(name, collation) for name in converted]
-    # Only the receiver's tables prevent a start.
-    state = CheckState.FAILED if metadata.tables.keys() & converted else CheckState.WARNING
-    detail = f"keys that differ can count as equal, because these tables lack {collation}: {', '.join(converted)}"
-    advice = f"each statement copies its table, and blocks writes to it meanwhile; run: {' '.join(statements)}"
-    return [Check(state, "collation", detail, advice)]
+    detail, advice = describe_converted(converted, collation), conversion_advice(converted, collation)
+    return [Check(CheckState.FAILED, "collation", detail, advice)]
 
 
 def _is_converted(name: str, shape: TableShape) -> bool:
     if name not in metadata.tables:
-        return any(column.collation not in _ORBIT_COLLATIONS for column in shape.columns.values())
+        return any(column.collation not in EXACT_COLLATIONS for column in shape.columns.values())
     # A column that somebody has added may have any collation.
     our_columns = [column for column_name, column in shape.columns.items() if column_name in metadata.tables[name].c]
     return any(column.collation not in {None, COLLATION} for column in our_columns)

@@ -131,11 +131,6 @@ async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> N
     await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 
 
-def conversion_ddl(table: str, collation: str) -> str:
-    """Return the statement with which an operator gives all text columns of a table this collation."""
-    return f"ALTER TABLE `{table}` CONVERT TO CHARACTER SET utf8mb4 COLLATE {collation};"
-
-
 async def lock_schema(transaction: Transaction) -> None:
     """Wait until no other process creates or migrates the tables. The lane needs SCHEMA_TIMES.
 

@@ -8,7 +8,7 @@ from receiver.cli.commands.doctor import diagnose
 from receiver.core.setup.startup import DatabaseRefused, check_at_start
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps import jobs
-from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401 - fixtures
+from tests.support.receiver.fixtures.embedded import APP, embedded, own_database  # noqa: F401 - fixtures
 from tests.support.receiver.fixtures.process import ReceiverProcess
 
 TABLES = "SELECT TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
@@ -18,8 +18,8 @@ COLUMNS = (
 )
 
 
-async def convert(database):
-    for row in await database.sql(TABLES):
+async def convert(database, tables="%"):
+    for row in await database.sql(f"{TABLES} AND TABLE_NAME LIKE %s", tables):
         await database.sql(f"ALTER TABLE `{row['name']}` CONVERT TO CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci")
 
 
@@ -47,15 +47,19 @@ async def test_one_converted_table_prevents_the_start(receiver, table):
         await check_at_start(receiver.lane())
 
 
-@pytest.mark.long
-async def test_an_embedded_orbit_tells_keys_apart_again(embedded):  # noqa: F811
+@pytest.mark.parametrize("tables", ["%orbit%", pytest.param("%", marks=pytest.mark.long)])
+async def test_an_embedded_orbit_only_starts_when_it_tells_keys_apart(embedded, tables):  # noqa: F811
     await embedded.sql("CREATE TABLE orbit_of_the_moon (name VARCHAR(9) PRIMARY KEY)")
-    await convert(embedded)
+    await convert(embedded, tables)
+    await embedded.commit(jobs.charge.statement(jobs.Charge(100), key="a"))
+    async with ReceiverProcess("work", APP, variables=embedded.variables) as worker:
+        code, _ = await worker.ended()
+        assert (code, "receiver doctor" in str([*worker.log, *worker.noise]), await embedded.notes()) == (1, True, [])
     async with ReceiverProcess("doctor", "--json", variables=embedded.variables) as doctor:
         _, output = await doctor.ended(within_s=120)
     (check,) = [check for check in map(json.loads, output.splitlines()) if check["check"] == "collation"]
-    assert "orbit_of_the_moon" not in check["advice"]
+    assert (check["state"], "orbit_of_the_moon" in check["advice"]) == ("failed", False)
     await follow(embedded, check["advice"])
-    await embedded.commit(*(jobs.charge.statement(jobs.Charge(100), key=key) for key in ("a", "A")))
+    await embedded.commit(jobs.charge.statement(jobs.Charge(100), key="A"))
     async with embedded.working():
         await eventually(embedded.notes, lambda notes: {key for key, _ in notes} >= {"a", "A"})

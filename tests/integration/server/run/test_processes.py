@@ -17,8 +17,10 @@ from click.testing import CliRunner
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.server.records.layout import EMBEDDED
+from orbit.server.records.migrate import migrate
 from orbit.server.run import admin, cli
 from tests.support.checkout import ROOT
+from tests.support.database.admin import sql
 from tests.support.platform.layout import THIS_LAYOUT
 from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials, refusing_database
 from tests.support.platform.reviews import Floor, resolve
@@ -152,6 +154,24 @@ def test_a_database_without_tables_is_refused_by_name_of_the_remedy(fresh_dsn: D
         assert ("`receiver migrate`" if EMBEDDED else "run orbit-admin migrate") in failed.stderr
         assert failed.stdout == ""
     assert not output.exists()
+
+
+@pytest.mark.skipif(EMBEDDED, reason="`receiver doctor` has the statements for that layout")
+async def test_a_node_only_starts_when_its_tables_tell_keys_apart(fresh_dsn: DSN) -> None:
+    environment = {"ORBIT_MYSQL_DSN": fresh_dsn.render()}
+    await asyncio.to_thread(migrate, fresh_dsn)
+    credentials = await fresh_credentials(fresh_dsn)
+    for (table,) in await sql(fresh_dsn, "SHOW TABLES"):
+        await sql(fresh_dsn, f"ALTER TABLE `{table}` CONVERT TO CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci")
+
+    refused = await asyncio.to_thread(run, "orbit", "serve", "--listen", "127.0.0.1:0", **environment)
+    assert (refused.returncode, refused.stdout) == (1, "")
+    advice = refused.stderr.splitlines()[-1].partition("run: ")[2]
+    for statement in advice.split(";")[:-1]:
+        await sql(fresh_dsn, statement)
+
+    async with NodeProcess(fresh_dsn) as node, Api(node.base_url, credentials) as api:
+        assert [(await api.submit(key)).status_code for key in ("a", "A", "a")] == [201, 201, 200]
 
 
 @pytest.mark.parametrize(
