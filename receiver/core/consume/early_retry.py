@@ -132,10 +132,10 @@ class EarlyRetry:
         raise AssertionError("both loops only end with an exception")
 
     @watched("requested retries")
-    async def follow_requests(self, draining: asyncio.Event) -> Never:
+    async def follow_requests(self, draining: asyncio.Event, is_held_back: Callable[[], bool]) -> Never:
         """Carry out requested retries one by one, until cancelled. Safe to cancel.
 
-        No further retry is started once `draining` is set.
+        No further retry is started once `draining` is set. While deliveries are held back, the requests wait too.
         """
         while True:
             await asyncio.sleep(REQUEST_POLL_INTERVAL_S)
@@ -144,7 +144,7 @@ class EarlyRetry:
                 # because other parts of the process report an outage or a restore.
                 with suppress(DatabaseError, OrbitError):
                     await self._adopter.adopt()
-                    await self._process_requests(draining)
+                    await self._process_requests(draining, is_held_back)
 
     @watched("take-over")
     async def _keep_taking_over(self, every_s: float, is_held_back: Callable[[], bool]) -> Never:
@@ -275,11 +275,11 @@ class EarlyRetry:
         if count := await make_due(self._client, self._subscription_id, cause):
             _log.info("failed events are due", count=count, cause=cause)
 
-    async def _process_requests(self, draining: asyncio.Event) -> None:
+    async def _process_requests(self, draining: asyncio.Event, is_held_back: Callable[[], bool]) -> None:
         """Run each requested retry for which this process has the function, and can get the lease."""
         for_others = set()
         async for delivery_id in self._quarantine.requested_retries():
-            if draining.is_set():
+            if draining.is_set() or is_held_back():
                 return
             if delivery_id in self._requests_for_others:
                 for_others.add(delivery_id)

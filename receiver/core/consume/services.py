@@ -108,8 +108,8 @@ class Services:
         if settings.inbox_only:
             return loops
         loops += [
-            self._early_retry.run(embedded=settings.embedded, is_held_back=lambda: bool(self._loss_watch.holds_back)),
-            self._early_retry.follow_requests(self.draining),
+            self._early_retry.run(embedded=settings.embedded, is_held_back=self._is_held_back),
+            self._early_retry.follow_requests(self.draining, self._is_held_back),
             path.standby.run(self._pause_or_resume),
             keep_recording_mistakes(settings.mistakes, lanes, settings.scope),
             *(loop for service in self.monitor.services for loop in service.loops()),
@@ -121,6 +121,9 @@ class Services:
         if self._retention is not None:
             loops.append(self._retention.run(settings.retention))
         return loops
+
+    def _is_held_back(self) -> bool:
+        return bool(self._loss_watch.holds_back)
 
     def add(self, service: Service) -> None:
         self.monitor.services.append(service)

@@ -10,4 +10,4 @@ discards       discards quarantined events, and tells those that wait for them
 
 
 class RepairRefused(Exception):
-    """A run of `reprocess` or a prune cannot go on. The message says why."""
+    """A repair, such as a run of `reprocess` or a prune, cannot go on. The message says why."""

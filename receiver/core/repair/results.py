@@ -18,25 +18,45 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.logs import get_logger
-from orbit.sdk import DeliveryState
+from orbit.sdk import DeliveryState, OrbitClient
 from receiver.core.inbox.attempts import RETRYING
 from receiver.core.inbox.cause import read_cause
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
 from receiver.core.records.quarantine import QuarantineState
+from receiver.core.repair import RepairRefused
 from receiver.core.repair.discards import discard_events
 from receiver.core.repair.redelivery import change_each
 from receiver.core.repair.reports import ONLY_DISCARDED_HERE, report_discarded
 from receiver.core.restore.deliveries import fetch_events, find_deliveries, list_tried_deliveries
+from receiver.core.restore.loss import LossCheck
 from receiver.core.setup.binding import require_bound_database
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from orbit.sdk import DeliveryRecord, OrbitClient
+    from orbit.mysql.lane import Lane
+    from orbit.sdk import DeliveryRecord
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.settings import ConsumeSettings
 
 _log: Final = get_logger("receiver.repair.results")
+
+
+async def refuse_before_replay(lane: Lane, settings: ConsumeSettings) -> None:
+    """Raise RepairRefused if the handler must first get results that a restore has lost, as before a delivery.
+
+    The fence does not show a finished restore of a backup that is newer than the last start. A result that overtook the
+    lost ones would find other rows, and could submit a task that one of them has already submitted under another key.
+    """
+    if settings.handler is None:
+        return
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        if await LossCheck(client, lane, settings.scope, settings.subscription_id).awaits_replay():
+            raise RepairRefused(
+                "earlier results are lost, as after a restore, and your handler must get them first. Run"
+                " `receiver replay --missing`, or give them up with `receiver dismiss --missing`"
+            )
 
 
 async def retry_results(

@@ -1,6 +1,7 @@
 """Results that have failed and would wait for hours are stored as soon as a running receiver can store them."""
 
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 from structlog.testing import capture_logs
@@ -12,6 +13,7 @@ from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair.results import discard_results, retry_results
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
+from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.process import cancelled_task, deliveries, until_deliveries
 from tests.support.receiver.handlers import shop_handler
@@ -195,6 +197,20 @@ async def test_a_requested_retry_stores_and_acknowledges_the_result(shop):
         await shop.until_acknowledged()
     assert await shop.orders() == [1]
     await eventually(lambda: shop.sql("SELECT 1 FROM receiver_retries WHERE NOT pending"))
+
+
+async def test_a_requested_retry_waits_for_the_results_that_a_restore_has_lost(shop):
+    (delivery_id,) = await shop.failed()
+    await cancelled_task(shop.api)
+    await shop.change("state = 'ACKED'", where=f"delivery_id <> '{delivery_id}'")
+    await shop.quarantine.request_retry([delivery_id])
+    async with shop.release():
+        await one_round(REQUESTS_S)
+        assert await shop.orders() == []
+        variables = shop.variables | {"RECEIVER_HANDLER": f"{shop_handler.__name__}:on_result"}
+        assert (await ran.one("replay", "--missing", variables=variables)).code == 0
+        await eventually(partial(one_round, REQUESTS_S), lambda logged: "requested retry stored" in logged)
+    assert await shop.orders() == [1, 1]
 
 
 async def test_a_requested_retry_that_fails_records_its_new_cause(shop):
