@@ -10,6 +10,7 @@ value.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from orbit.mysql.allowance import Allowance
@@ -24,6 +25,7 @@ from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
+from orbit.sdk.usercode.named import is_in_file, name_by_file
 from receiver.core.config import names
 from receiver.core.config.logins import load_dsn as load_dsn  # noqa: PLC0414 - exported
 from receiver.core.config.names import DSN_VARIABLE as DSN_VARIABLE  # noqa: PLC0414 - exported
@@ -110,7 +112,7 @@ class ConsumeSettings(Settings):
     """If this is not configured, it is empty until `subscribe.with_subscription` has asked Orbit."""
     handler: OnResult | None = None
     handler_name: str = ""
-    """`package.module:name` of the handler, or UNNAMED_HANDLER. It is empty without a handler."""
+    """`package.module:name`, else `/path/of/script.py:name`, else UNNAMED_HANDLER. It is empty without a handler."""
     accepts_same_handler: bool = False
     """Whether another name on this queue and database is meant to have the handler too."""
     auto_replay: bool | None = None
@@ -399,7 +401,7 @@ def _load_handler(variables: Mapping[str, str]) -> OnResult | None:
 
 
 def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -> str:
-    """Return the handler's `module:name`, UNNAMED_HANDLER if no name resolves to it, or "" without a handler.
+    """Return the value for `ConsumeSettings.handler_name`.
 
     `__qualname__` alone is not enough, because functions with the same decorator can all have the name of its wrapper.
     """
@@ -407,11 +409,18 @@ def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -
     if handler is None:
         return ""
     qualified_name = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}"
-    # Without its prefix, the name of a function in the main script resolves to nothing, so that handler is unnamed.
+    # Without its prefix, the name of a function in the main script resolves to nothing. All scripts would share it.
     for name in (configured_name, qualified_name.removeprefix("__main__")):
         if name and is_handler_named(handler, name):
             return name
-    return UNNAMED_HANDLER
+    if configured_name and is_in_file(handler, configured_name):
+        return configured_name
+    return name_by_file(handler) or UNNAMED_HANDLER
+
+
+def is_import_name(handler_name: str) -> bool:
+    """Whether a `handler_name` is the same on each machine and after each deploy, unlike the path of a script."""
+    return handler_name != UNNAMED_HANDLER and not Path(handler_name).is_absolute()
 
 
 def _load_accepts_same_handler(variables: Mapping[str, str]) -> bool:

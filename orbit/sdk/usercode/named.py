@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import os
 import sys
+from importlib.machinery import PathFinder
 from pathlib import Path
 from types import MethodType
 
@@ -28,6 +29,35 @@ def is_named(value: object, name: str) -> bool:
     for part in path.split("."):
         found = getattr(found, part, None)
     return found is not None and (found is value or (isinstance(found, MethodType) and found == value))
+
+
+def name_by_file(function: object) -> str | None:
+    """Return `/path/of/module.py:name` if a function's module has it under its own name. A script has no other name."""
+    module_name, path = getattr(function, "__module__", ""), getattr(function, "__qualname__", "")
+    file = getattr(sys.modules.get(module_name), "__file__", None)
+    return f"{Path(file).resolve()}:{path}" if file and is_named(function, f"{module_name}:{path}") else None
+
+
+def is_in_file(function: object, name: str) -> bool:
+    """Return whether a name leads to this function's definition, which a script and an import each run anew.
+
+    The name is from `name_by_file`, or is `package.module:name`. This imports nothing either.
+    """
+    if (own_name := name_by_file(function)) is None:
+        return False
+    module_name, _, path = name.rpartition(":")
+    file = module_name if Path(module_name).is_absolute() else _find_file(module_name)
+    return file is not None and own_name == f"{Path(file).resolve()}:{path}"
+
+
+def _find_file(module_name: str) -> str | None:
+    """Return the file that an import would run. `importlib.util.find_spec` would import the packages above it."""
+    folders, file = sys.path, None
+    for part in module_name.split("."):
+        if not part or (spec := PathFinder.find_spec(part, folders)) is None:
+            return None
+        folders, file = list(spec.submodule_search_locations or ()), spec.origin
+    return file
 
 
 def shadowed(module_name: str) -> str | None:

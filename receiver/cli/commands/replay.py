@@ -43,7 +43,7 @@ from receiver.core.restore.gap import NO_TASK, count_unstored, may_be_removed
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.restore.replay import ReplayCounts, ReplaySelection, open_replay
 from receiver.core.restore.unhandled import BUDGET_S, UnhandledReplay
-from receiver.core.settings import UNNAMED_HANDLER, warn_of_weak_tls
+from receiver.core.settings import is_import_name, warn_of_weak_tls
 from receiver.core.setup import last_handler
 from receiver.core.setup.admission import Admission
 from receiver.core.setup.binding import BindingRefused, bind, check_binding
@@ -315,8 +315,8 @@ async def _ask_about_dangers(
         await last_handler.record_configured_handler(client, lane, settings, earlier_names=())
         return
     last_name = await last_handler.read_configured_handler(lane, settings)
-    # UNNAMED_HANDLER is stored for a handler that has no importable name, so it cannot be compared with this one.
-    if last_name and last_name != UNNAMED_HANDLER and not is_handler_named(settings.handler, last_name):
+    # Only an importable name can show that the handlers differ.
+    if last_name and is_import_name(last_name) and not is_handler_named(settings.handler, last_name):
         _confirm(
             f"the receiver last ran with {last_name}, which never gets what is replayed with {settings.handler_name}",
             request,

@@ -6,13 +6,15 @@ that had the handler first keeps it. Only a name that starts with another handle
 A name gets no results after a rename, or while its subscription is closed, so another name can take over its handler.
 It then gets a note, with which it is compared again if it comes back.
 
-A handler that cannot be imported by any name cannot be compared. Everything here is safe to cancel and to repeat.
+A script's function is known by its file. A closure cannot be compared, because what it has captured is part of what it
+does, and exists only in its process. Everything here is safe to cancel and to repeat.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit.sdk.usercode.named import is_in_file
 from receiver.core.handler.function import is_handler_named
 from receiver.core.records import state
 
@@ -41,6 +43,11 @@ class Claim(NamedTuple):
     retired: Sequence[str] = ()
     is_recorded: bool = False
     """Whether `record` would change nothing."""
+
+
+def is_same_handler(handler: object, handler_name: str) -> bool:
+    """Whether the `handler_name` that any process has recorded is that of this handler."""
+    return is_handler_named(handler, handler_name) or is_in_file(handler, handler_name)
 
 
 async def lock(transaction: Transaction, settings: ConsumeSettings) -> None:
@@ -72,7 +79,7 @@ async def examine(
     }
     if handlers.get(settings.consumer_name) == settings.handler_name:
         return Claim(is_recorded=True)
-    if any(is_handler_named(settings.handler, handler_name) for handler_name in handlers.values()):
+    if any(is_same_handler(settings.handler, handler_name) for handler_name in handlers.values()):
         return Claim()  # only the receiver's name or the handler's import path has changed
     others = await find_others(transaction, settings, earlier_names)
     # Only Orbit's word makes a name count as closed.
@@ -95,7 +102,7 @@ async def find_others(transaction: Transaction, settings: ConsumeSettings, earli
     parameters: dict[str, Parameter] = {"queue_id": settings.scope["queue_id"], "name": HANDLER_KEY, "names": own_names}
     rows = await transaction.fetch(state.OF_OTHER_RECEIVERS, parameters)
     # One handler can have several import paths, so look up whether the other's path leads to our object.
-    return [name for name, handler_name in rows if is_handler_named(settings.handler, handler_name)]
+    return [name for name, handler_name in rows if is_same_handler(settings.handler, handler_name)]
 
 
 async def _list_closed(client: OrbitClient) -> set[str]:

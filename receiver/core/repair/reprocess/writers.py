@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from receiver.core.handler.function import is_handler_named
 from receiver.core.records import event_sql, state
 from receiver.core.repair import RepairRefused
+from receiver.core.settings import is_import_name
 from receiver.core.setup.names import read_names, read_recorded_names
-from receiver.core.setup.same_handler import HANDLER_KEY
+from receiver.core.setup.same_handler import HANDLER_KEY, is_same_handler
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,13 +36,18 @@ async def require_only_writer(lane: Lane, scope: Mapping[str, str], function: ob
 
 
 async def _find_others(scope: Mapping[str, str], own_names: set[str], function: object, tx: Transaction) -> list[str]:
-    own_handler, others = await state.read(tx, scope, HANDLER_KEY), []
+    own_handler, others = await state.read(tx, scope, HANDLER_KEY) or "", []
     for name, queue_id in await tx.fetch(state.ALL_RECEIVERS):
         if queue_id == scope["queue_id"] and name in own_names:
             continue
         other = {"consumer_name": name, "queue_id": queue_id}
         handler = await state.read(tx, other, HANDLER_KEY)
-        is_same = handler and (handler == own_handler or is_handler_named(function, handler))
+        is_same = handler and (_may_be_same(handler, own_handler) or is_same_handler(function, handler))
         if is_same and await tx.fetch(event_sql.ANY, other):
             others.append(f"{name} of the queue {queue_id}")
     return others
+
+
+def _may_be_same(handler: str, own_handler: str) -> bool:
+    """Without importable names, nothing shows that two handlers differ. One script can have two paths."""
+    return handler == own_handler or not (is_import_name(handler) or is_import_name(own_handler))

@@ -1,6 +1,9 @@
 """Two names that both get results cannot have the same handler, unless the user says that it is meant."""
 
 import asyncio
+import shutil
+import subprocess
+import sys
 
 import pytest
 
@@ -9,12 +12,14 @@ from receiver import BindingRefused, Receiver
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.binding import claim_handler
 from receiver.core.setup.subscribe import subscribe
+from tests.support.checkout import ROOT
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import cancelled_task, until_deliveries
-from tests.support.receiver.handlers import shop_handler
+from tests.support.receiver.handlers import shop_handler, shop_script
 
 MEANT = {"RECEIVER_ACCEPT_SAME_HANDLER": "1"}
+IMPORTED_SCRIPT = {"RECEIVER_HANDLER": f"{shop_script.__name__}:on_result"}
 
 
 def handler(function):
@@ -43,6 +48,15 @@ class Name:
     async def is_refused(self):
         with pytest.raises(BindingRefused, match="has the same handler"):
             await self.start()
+
+    async def starts_as_script(self, path=shop_script.__file__, **variables):
+        await self.subscribe()
+        environment = self.variables | {"RECEIVER_HANDLER": "", "PYTHONPATH": str(ROOT)} | variables
+        ended = await asyncio.to_thread(
+            subprocess.run, [sys.executable, path], env=environment, capture_output=True, text=True, timeout=120
+        )
+        assert ended.returncode == 0 or "has the same handler" in ended.stderr, ended.stderr
+        return ended.returncode == 0
 
     async def close(self):
         async with OrbitClient(self.settings.url, self.settings.credentials) as client:
@@ -86,6 +100,30 @@ async def test_names_that_are_meant_to_share_a_handler_both_start(old, new):
     await new.start(**MEANT)
     await old.start()
     await new.start(**MEANT)
+
+
+@pytest.mark.medium
+async def test_a_function_of_a_script_is_one_handler(named, new, tmp_path):
+    assert await named("old").starts_as_script()
+    assert not await new.starts_as_script()
+    assert await new.starts_as_script(**MEANT)
+    assert await named("third").starts_as_script(shutil.copy(shop_script.__file__, tmp_path))
+
+
+@pytest.mark.medium
+async def test_a_function_of_a_script_is_the_same_when_it_is_imported(named, new):
+    old = named("old")
+    assert await old.starts_as_script()
+    new.variables |= IMPORTED_SCRIPT
+    await new.is_refused()
+    await old.start(**IMPORTED_SCRIPT)
+    assert not await new.starts_as_script()
+
+
+@pytest.mark.medium
+async def test_a_replay_does_not_ask_about_a_script_in_another_folder(new, ran, tmp_path):
+    assert await new.starts_as_script(shutil.copy(shop_script.__file__, tmp_path))
+    assert (await ran.one("replay", "--missing", variables=new.variables | IMPORTED_SCRIPT)).code == 0
 
 
 async def test_names_that_an_earlier_release_has_started_go_on(old, new, receiver):
