@@ -33,6 +33,7 @@ from receiver.core.quarantine.retry import BY_HAND_S, BY_HAND_TIMES, record_fail
 from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair import reports
+from receiver.core.repair.results import refuse_before_replay
 from receiver.core.restore.deliveries import find_deliveries
 from receiver.core.restore.fence import Fence
 from receiver.core.settings import load_consume_settings
@@ -218,6 +219,8 @@ async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[_Writer]:
         await check_tables(lane, writes=ALL_TABLES)
         subscription = await _check_binding(lane, settings)
         fence = await Fence.joined(lane, settings.scope)
+        if subscription is not None:  # Orbit answers
+            await refuse_before_replay(lane, settings)
         admission = Admission(settings, fence.require, fence.check_server)
         await admission.prepare(lane, subscription, (subscription and subscription.binding) or None)
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
