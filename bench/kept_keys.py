@@ -59,7 +59,7 @@ def _fill(orbit: Orbit, keys: int) -> None:
             f" WITH RECURSIVE numbers (n) AS (SELECT {first} UNION ALL SELECT n + 1 FROM numbers"
             f" WHERE n + 1 < {min(keys, first + FILL_AT_ONCE)})"
             " SELECT LEFT(SHA2(n, 256), 32), LEFT(SHA2(n, 224), 16), REPEAT('0', 32), LPAD(n, 32, '0'), TRUE,"
-            " UTC_TIMESTAMP(6) FROM numbers"
+            " UTC_TIMESTAMP(6), NULL FROM numbers"
         )
 
 

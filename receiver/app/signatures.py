@@ -2,7 +2,7 @@
 
 Payloads and results travel as JSON, and are decoded into the annotated types. So a value can *arrive changed*, for
 example if its type has no annotation. That causes a warning. But a value that would be falsified is refused; see
-`orbit.sdk.usercode.changes`. A model with unset fields is sent with a list of them; see `orbit.protocol.json.unset`.
+`orbit.sdk.usercode.changes`. A payload lists the unset fields of its models; see `orbit.protocol.json.unset`.
 
 A *reader* is a decoder for one of the types that a result is read as.
 """
@@ -22,12 +22,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.json.decoding import Decoder, path_of, unreadable
 from orbit.protocol.json.hints import classes_in, is_model, keys_read
 from orbit.protocol.json.unset import with_unset
-from orbit.protocol.limits import Limits
 from orbit.protocol.result import RESULT_BYTES_MAX
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.runner.handlers import EXPLICIT_NONE, register
@@ -36,7 +34,7 @@ from orbit.sdk.usercode.changes import Change, first_change
 from orbit.sdk.usercode.definitions import awaited, hint_of, unwritable, warn
 from orbit.sdk.usercode.exceptions import logs_details
 from orbit.sdk.usercode.functions import called, is_awaitable, was_awaited
-from orbit.sdk.usercode.results import Unfit, payload_of, size_of, text_of
+from orbit.sdk.usercode.results import Unfit, payload_of, size_of
 from receiver.core.handler.guard import Advice
 
 if TYPE_CHECKING:
@@ -47,9 +45,6 @@ if TYPE_CHECKING:
     from receiver.outbox.request import Options
 
 _LOOKS_LIKE_CONTEXT: Final = re.compile(r"^_|^c$|context|ctx", re.IGNORECASE)
-
-_ENCRYPTED_BYTES_MAX: Final = RESULT_BYTES_MAX * 3 // 4 - 1024
-"""What certainly fits into a result as a ciphertext in base64, with its envelope."""
 
 # The logger of all other failures of tasks, so that the same filters and alerts apply.
 _standard_log: Final = logging.getLogger("orbit.sdk.runner.call")
@@ -129,7 +124,7 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> obj
     # details in the log.
     compare = partial(first_change, payload, hint=handler.payload.kind, name_keys=logs_details(), is_payload=True)
     change = compare(arrived)
-    if change and not change.remedy and (listed := with_unset(text, payload, [arrived])):
+    if change and not change.remedy and (listed := with_unset(text, payload, arrived)):
         with suppress(msgspec.ValidationError):
             change, payload = compare(handler.read(listed)), msgspec.Raw(listed)
     if change and change.remedy:
@@ -200,13 +195,12 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
 
 def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable[Decoder]]) -> RegisteredHandler:
     """Wrap a handler so that `check_result` sees its return value. Only the worker has that value before encoding."""
-    room = RESULT_BYTES_MAX if key_id_in(handler.capability.handler_version) is None else _ENCRYPTED_BYTES_MAX
 
     def checked(value: object) -> object:
         # A decorator can hide that a function is async, so look at what it has returned, as Orbit's worker does. A
         # coroutine that has already been started (`was_awaited`) cannot be awaited here, and is passed on unchecked.
         if not is_awaitable(value):
-            return check_result(handler.capability.handler, value, readers, room)
+            return check_result(handler.capability.handler, value, readers)
         if not was_awaited(value):
             return finish(value)
         return value
@@ -217,13 +211,12 @@ def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable
     return dataclasses.replace(handler, function=lambda *arguments: checked(handler.function(*arguments)))
 
 
-def check_result(name: str, value: object, readers: Callable[[], Iterable[Decoder]], room: int) -> object:
-    """Return the result to report, or a `FalseResult` if a reader would get a false one. Warn of any other change.
+def check_result(name: str, value: object, readers: Callable[[], Iterable[Decoder]]) -> object:
+    """Return the value, or a `FalseResult` if a reader would get a false one. Warn of any other change.
 
-    The task's work is done, so this raises no Exception, which `retry_on` could take for a certain failure. And if
-    the lists of unset fields would take the result beyond `room` bytes or another limit, it goes without them.
+    The task's work is done, so this raises no Exception, which `retry_on` could take for a certain failure.
     """
-    value, changes = _prepare_result(value, readers, room)
+    changes = _find_result_changes(value, readers)
     if falsifying := next((change for change in changes if change.remedy), None):
         _standard_log.error("result of %s would arrive changed: %s; %s", name, falsifying.text, falsifying.remedy)
         return FalseResult()
@@ -235,28 +228,17 @@ def check_result(name: str, value: object, readers: Callable[[], Iterable[Decode
     return value
 
 
-def _prepare_result(value: object, readers: Callable[[], Iterable[Decoder]], room: int) -> tuple[object, list[Change]]:
+def _find_result_changes(value: object, readers: Callable[[], Iterable[Decoder]]) -> list[Change]:
     # Errors are not reported here. Orbit's runner reports a value that is too large or has no JSON, and a value that
     # does not fit its type fails when the result is read.
-    changes: list[Change] = []
+    changes: list[Change | None] = []
     if value is not None and size_of(value) <= RESULT_BYTES_MAX:
         with suppress(Exception):
             text = payload_of(value)
-            arrivals, changes = _read_result(value, text, readers())
-            if changes and (listed := with_unset(text, value, arrivals)) and len(listed) <= room:
-                text_of(result := msgspec.Raw(listed), Limits())  # only to raise if it is too deep
-                return result, _read_result(value, listed, readers())[1]
-    return value, changes
-
-
-def _read_result(value: object, text: bytes, readers: Iterable[Decoder]) -> tuple[list[object], list[Change]]:
-    """Return what the readers would get, and how that differs from the value."""
-    arrivals, changes = [], []
-    for reader in readers:
-        with suppress(Exception):
-            arrivals.append(arrived := reader.decode(text))
-            changes.append(first_change(value, arrived, reader.kind, name_keys=logs_details()))
-    return arrivals, [change for change in changes if change]
+            for reader in readers():
+                arrived = reader.decode(text)
+                changes.append(first_change(value, arrived, reader.kind, name_keys=logs_details()))
+    return [change for change in changes if change]
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:

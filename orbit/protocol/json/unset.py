@@ -1,4 +1,4 @@
-"""Carry through JSON which fields of a Pydantic model were never set. No I/O.
+"""Carry through a payload's JSON which fields of a Pydantic model were never set. No I/O.
 
 Pydantic takes every field that is in the JSON as set, so `exclude_unset` would no longer leave any out. Omitting them
 would not do, because a default can have another value in the reader's process, as that of `default_factory=uuid4` has.
@@ -6,7 +6,7 @@ So a model's object keeps all fields, and gets one more member, which lists the 
 
     {"name": "Ann", "email": null, "$orbit:unset": ["email"]}
 
-Stored tasks have this member, so its form may never change.
+Stored tasks have this member, so its form may never change. A result gets none, because users store its JSON as it is.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from orbit.protocol.json.hints import fields_of, is_model, keys_read
 MEMBER: Final = "$orbit:unset"
 _MEMBER_BYTES: Final = MEMBER.encode()
 _DEPTH_MAX: Final = 100
-"""More than a payload or a result may have, so that their own limits give the error."""
+"""More than a payload may have, so that its own limit gives the error."""
 
 
 def lost_unset(given: Any, arrived: Any) -> list[str]:
@@ -40,16 +40,15 @@ def _is_tag(hint: object) -> bool:
     return typing.get_origin(hint) is typing.Literal and len(typing.get_args(hint)) == 1
 
 
-def with_unset(text: bytes, given: object, arrivals: Iterable[object]) -> bytes | None:
-    """Add the lists to the JSON of `given`, which was read as `arrivals`. Return None if none of them needs one."""
+def with_unset(text: bytes, given: object, arrived: object) -> bytes | None:
+    """Add the lists to the JSON of `given`, which was read as `arrived`. Return None if it needs none."""
     document = _parse(text)
     originals = {id(members): model for model, members in _models(given, document)}
     is_needed = False
-    for arrived in arrivals:
-        for model, members in _models(arrived, document):
-            if id(members) in originals and (names := lost_unset(originals[id(members)], model)):
-                members[MEMBER] = sorted({*names, *members.get(MEMBER, ())})
-                is_needed = True
+    for model, members in _models(arrived, document):
+        if id(members) in originals and (names := lost_unset(originals[id(members)], model)):
+            members[MEMBER] = sorted(names)
+            is_needed = True
     return msgspec.json.encode(document) if is_needed else None
 
 

@@ -9,12 +9,12 @@ such as `float | Decimal` chooses its other class.
 
 Most changes leave a value that correct code can use, such as the text of a time. A few *falsify* it: the function gets
 a value of the type that it expects, but with another meaning, and cannot tell. A field that the type does not read
-counts as such in a payload. In a result it does not, because the stored result still has it.
+counts as such in a payload, unless it is a dict's key that Pydantic reads, which ignores such keys by its own rules.
+In a result it does not, because the stored result still has it.
 """
 
 from __future__ import annotations
 
-import re
 import typing
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
@@ -27,15 +27,14 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from orbit.protocol.json.hints import alternatives, classes_in, field_hints, fields_of, is_model, keys_read, time_class
-from orbit.protocol.json.unset import MEMBER, lost_unset
+from orbit.protocol.json.unset import lost_unset
 from orbit.sdk.usercode.exceptions import class_name
 from orbit.sdk.usercode.results import Unfit, payload_of, step_to
 from orbit.sdk.usercode.standins import plain
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 _SCALARS: Final = (str, int, float, Decimal, type(None))
-_INPUT_VALIDATOR: Final = re.compile(r"(?:Before|Wrap|Plain)Validator\(")
-_KEEP_OR_REMOVE: Final = 'add it to the type, or leave it out; a Pydantic model may also declare extra="ignore"'
+_KEEP_OR_REMOVE: Final = "add it to the type, or leave it out"
 
 
 class Change(NamedTuple):
@@ -48,14 +47,15 @@ class Change(NamedTuple):
 class Place(NamedTuple):
     """Where two values are compared. If `converted`, code of an enclosing type may have changed the value.
 
-    `drop_remedy` is the remedy for a dropped field, or None where that does not falsify the value.
+    `is_strict` says that a dict's unknown key falsifies the value, and `is_payload` that a subclass's own field does.
     """
 
     path: str
     hints: list[Any]
     converted: bool
     name_keys: bool
-    drop_remedy: str | None = None
+    is_payload: bool = False
+    is_strict: bool = False
 
     def below(self, step: str, field: object = None) -> Place:
         """Return the place of an item or member. It may have any type that one of the alternatives gives it."""
@@ -88,11 +88,11 @@ def first_change(
     given: object, arrived: object, hint: object, *, name_keys: bool, is_payload: bool = False
 ) -> Change | None:
     """Return the first change that falsifies, or else the first one. It has no values, and keys only if `name_keys`."""
-    place = Place("$", alternatives(hint), False, name_keys)
+    place = Place("$", alternatives(hint), False, name_keys, is_payload)
     change = None
     if not _is_kept_whole(given, arrived):
-        refuses_drops = is_payload and not _names_input_validator(hint)
-        for found in _changes(given, arrived, place._replace(drop_remedy=_KEEP_OR_REMOVE if refuses_drops else None)):
+        is_strict = is_payload and not any(map(is_model, classes_in(hint)))
+        for found in _changes(given, arrived, place._replace(is_strict=is_strict)):
             if found.remedy:
                 return found
             change = change or found
@@ -123,16 +123,14 @@ def _changes(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
     if _equal(given, arrived) or isinstance(given, msgspec.Raw) or isinstance(arrived, msgspec.Raw):
         return
     if type(given) is not type(arrived) and fields_of(type(given)) and fields_of(type(arrived)):
+        yield from _of_members(given, arrived, place)
         if place.declares(given):
             yield _as_other_class(given, arrived, place)._replace(remedy="give each class of the union a tag field")
-        yield from _of_members(given, arrived, place)
-        if isinstance(given, type(arrived)):
+        elif isinstance(given, type(arrived)):
             yield _as_other_class(given, arrived, place)
     elif _is_root(given) or _is_root(arrived):
         inner = place.below("", "root") if _is_root(arrived) else place
         inner = inner._replace(converted=place.converted or not _is_root(given))
-        if _is_root(arrived) and _may_read_other_keys(type(arrived), "root"):  # type: ignore[arg-type]
-            inner = inner._replace(drop_remedy=None)
         given, arrived = (value.root if _is_root(value) else value for value in (given, arrived))
         yield from _changes(given, arrived, inner)
     elif _has_members(given := plain(given)) and _has_members(arrived):
@@ -221,8 +219,7 @@ def _of_set(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
 
 def _members(value: Any, *, by_name: bool) -> Mapping[Any, Any]:
     if isinstance(value, dict):
-        # A dict that is passed on from a result's JSON can have the list of its unset fields, which is no field.
-        return {key: part for key, part in dict.items(value) if key != MEMBER}
+        return dict(dict.items(value))
     kind = type(value)
     members = {
         name if by_name else (keys_read(kind, name) or [key])[0] if is_model(kind) else key: part
@@ -245,52 +242,17 @@ def _of_members(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
     elif is_model(kind):
         names = {key: name for name in fields for key in keys_read(kind, name)}
     has_code = is_model(kind) or hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__")
-    if not (place.declares(arrived) or any(isinstance(hint, typing.TypeVar) for hint in place.hints)):
-        place = place._replace(drop_remedy=None)  # code of an enclosing type has made this value
+    is_falsified = (place.is_payload if own else place.is_strict) and not place.converted
     place = place._replace(hints=[kind], converted=(has_code and not own) or place.converted)
     for number, (key, part) in enumerate(_members(given, by_name=own).items(), 1):
         name = names.get(key, None if key in fields else key)
         if name not in members:
             if own or not _takes_unknown(kind, key):
                 path = place.path + step_to(number, key if place.name_keys else None)
-                yield Change(f"{path} is dropped, because {kind.__name__} does not read it", place.drop_remedy)
+                remedy = _KEEP_OR_REMOVE if is_falsified else None
+                yield Change(f"{path} is dropped, because {kind.__name__} does not read it", remedy)
         elif not _equal(part, members[name]):
-            below = place.below(f".{name}" if name in fields else "[...]", name)
-            if place.drop_remedy and _may_read_other_keys(kind, name):  # type: ignore[arg-type]
-                below = below._replace(drop_remedy=None)
-            yield from _changes(part, members[name], below)
-
-
-def _names_input_validator(annotation: object) -> bool:
-    """Only the text of an annotation shows the validators at all its depths."""
-    return _INPUT_VALIDATOR.search(repr(annotation)) is not None
-
-
-@lru_cache(maxsize=1024)
-def _may_read_other_keys(kind: Any, name: str) -> bool:
-    """Whether a class may use keys inside a field that the field's type does not have, so that a drop is no fact."""
-    if not is_model(kind):
-        return _has_pydantic_fields(kind)
-    if (field := kind.model_fields.get(name)) is None:
-        return False
-    code = kind.__pydantic_decorators__
-    validators = [found for found in code.field_validators.values() if {name, "*"} & {*found.info.fields}]
-    # A model also gives its aliases to the dataclasses and TypedDicts in it.
-    parts = [part for part in classes_in(field.annotation) if not is_model(part) and field_hints(part)]
-    return (
-        any(validator.info.mode != "after" for validator in (*validators, *code.model_validators.values()))
-        or any(
-            validator.info.mode == "before" for validator in (*code.validators.values(), *code.root_validators.values())
-        )
-        or kind.__pydantic_custom_init__
-        or _names_input_validator((field.annotation, field.metadata))
-        or any(kind.model_config.get("alias_generator") or _has_pydantic_fields(part) for part in parts)
-    )
-
-
-def _has_pydantic_fields(kind: type) -> bool:
-    """Whether a class that is no model has aliases or validators of Pydantic."""
-    return hasattr(kind, "__pydantic_fields__") or _names_input_validator(getattr(kind, "__annotations__", None))
+            yield from _changes(part, members[name], place.below(f".{name}" if name in fields else "[...]", name))
 
 
 def _takes_unknown(kind: Any, key: object) -> bool:
@@ -303,8 +265,6 @@ def _takes_unknown(kind: Any, key: object) -> bool:
     return (
         kind.model_config.get("extra") == "ignore"
         or key in kind.model_computed_fields
-        or kind.__pydantic_custom_init__
-        or any(validator.info.mode == "before" for validator in kind.__pydantic_decorators__.root_validators.values())
         or any(validator.info.mode != "after" for validator in kind.__pydantic_decorators__.model_validators.values())
         or any(
             getattr(choice, "path", [None])[0] == key
@@ -325,12 +285,12 @@ def _of_dict(given: Mapping[Any, Any], arrived: dict[Any, Any], place: Place) ->
             if not _equal(part, arrived[key]):
                 yield from _changes(part, arrived[key], place.below(step, key if isinstance(key, str) else None))
         elif not place.converted:
-            remedy = place.drop_remedy if any(map(_has_fixed_keys, place.hints)) else None
+            remedy = _KEEP_OR_REMOVE if place.is_strict and any(map(_is_typed_dict, place.hints)) else None
             yield Change(f"{place.path}{step} is dropped, because the type does not have it", remedy)
 
 
-def _has_fixed_keys(hint: Any) -> bool:
-    return hasattr(typing.get_origin(hint) or hint, "__total__")  # a TypedDict, also of typing_extensions
+def _is_typed_dict(hint: Any) -> bool:
+    return hasattr(typing.get_origin(hint) or hint, "__total__")  # also one of typing_extensions
 
 
 def _as_key(change: Change) -> Change:

@@ -43,21 +43,21 @@ def run_digest(key: str, content_sha256: str) -> str:
 
 
 class Span(NamedTuple):
-    """The first and the last planned time of a schedule's removed tasks. `first` has the form 20260329010000."""
+    """The first and the last planned time of a schedule's removed tasks."""
 
-    first: str
+    first: datetime
     last: datetime
     last_task_id: str
 
     @classmethod
     def of(cls, planned: datetime, task_id: str) -> Span:
-        return cls(_second(planned), planned, task_id)
+        return cls(planned, planned, task_id)
 
     def joined(self, other: Span) -> Span:
         return max(self, other, key=lambda span: span.last)._replace(first=min(self.first, other.first))
 
     def has(self, planned: datetime) -> bool:
-        return self.first <= _second(planned) and planned <= self.last
+        return self.first <= planned <= self.last
 
 
 def span_digest(namespace_id: str, application_id: str, queue_id: str, key: str) -> str:
@@ -68,10 +68,6 @@ def span_digest(namespace_id: str, application_id: str, queue_id: str, key: str)
 def exemption_digest(namespace_id: str, application_id: str, queue_id: str, key: str) -> str:
     """Return the digest under which an occurrence is kept that an operator has taken out of its span."""
     return _digest(namespace_id, application_id, "schedule.exemption", queue_id, key)[:32]
-
-
-def _second(moment: datetime) -> str:
-    return f"{moment.year:04}{moment:%m%d%H%M%S}"
 
 
 def _digest(*parts: str) -> str:

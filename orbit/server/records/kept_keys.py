@@ -37,11 +37,12 @@ WITHOUT_RECEIPTS: Final = Statement(
 )
 """Among tasks with the keys of occurrences, these are a schedule's own, because a backfill has a receipt."""
 SPANS: Final = Statement(
-    f"SELECT key_digest, payload_digest, submitted_at, task_id FROM {kept_keys} FORCE INDEX (PRIMARY)"
+    f"SELECT key_digest, first_submitted_at, submitted_at, task_id FROM {kept_keys} FORCE INDEX (PRIMARY)"
     " WHERE key_digest IN (%s)",
     ("digests",),
 )
 INSERT: Final = InsertRows(kept_keys, (*KeptKey._fields, "queue_id", "submitted_at"))
+INSERT_SPANS: Final = InsertRows(kept_keys, (*KeptKey._fields, "queue_id", "submitted_at", "first_submitted_at"))
 DELETE: Final = Statement(f"DELETE FROM {kept_keys} WHERE key_digest IN (%s)", ("digests",))
 
 OF_QUEUE: Final = Statement(

@@ -191,6 +191,7 @@ kept_keys: Final = Table(
     id_column("task_id"),
     Column("succeeded", Boolean, nullable=False),
     time_column("submitted_at"),
+    time_column("first_submitted_at", nullable=True),  # only in such a row, whose other columns are the last task's
     **OPTIONS,
 )
 events: Final = Table(

@@ -44,7 +44,7 @@ async def note(tx: Transaction, queue_id: str, tasks: Sequence[Member]) -> None:
     for digest, stored in (await _read(tx, list(spans))).items():
         spans[digest] = stored.joined(spans[digest])
     await tx.execute(sql.DELETE, {"digests": list(spans)})
-    await tx.execute(sql.INSERT.of([_row(digest, queue_id, span) for digest, span in spans.items()]))
+    await tx.execute(sql.INSERT_SPANS.of([_row(digest, queue_id, span) for digest, span in spans.items()]))
 
 
 async def check_backfill(tx: Transaction, caller: Caller, queue_id: str, key: str) -> None:
@@ -58,7 +58,7 @@ async def exempt(tx: Transaction, caller: Caller, queue_id: str, key: str, *, dr
     span = await _span_with(tx, caller, queue_id, key)
     if span is not None and not dry_run:
         digest = exemption_digest(caller.namespace_id, caller.application_id, queue_id, key)
-        await tx.execute(sql.INSERT.of([_row(digest, queue_id, span)]))
+        await tx.execute(sql.INSERT_SPANS.of([_row(digest, queue_id, span)]))
     return span is not None
 
 
@@ -77,5 +77,5 @@ async def _read(tx: Transaction, digests: Sequence[str]) -> dict[str, Span]:
 
 def _row(digest: str, queue_id: str, span: Span) -> dict[str, Any]:
     """The end is in `submitted_at`, so that forgetting by age spares a span that has a younger occurrence."""
-    kept = sql.KeptKey(digest, payload_digest=span.first, task_id=span.last_task_id, succeeded=False)
-    return {**kept._asdict(), "queue_id": queue_id, "submitted_at": span.last}
+    kept = sql.KeptKey(digest, payload_digest="", task_id=span.last_task_id, succeeded=False)
+    return {**kept._asdict(), "queue_id": queue_id, "submitted_at": span.last, "first_submitted_at": span.first}

@@ -127,31 +127,13 @@ class Patch(BaseModel, extra="forbid"):
 
 
 @pytest.mark.parametrize("is_encrypted", [True, False])
-async def test_unset_fields_stay_unset_through_the_stored_payload_and_result(shop, is_encrypted):
+async def test_unset_fields_stay_unset_through_the_stored_payload(shop, is_encrypted):
     app, got = App(defaults={"encrypted": is_encrypted}), []
 
     @app.task("update")
-    def update(patch: Patch) -> Patch:
-        return patch
-
-    @update.on_success
-    def updated(tx, event, result):
-        got.append(result.model_dump(exclude_unset=True))
+    def update(patch: Patch):
+        got.append(patch.model_dump(exclude_unset=True))
 
     await shop.commit(update.statement(Patch(name=None)))
     await run_tasks(app, dsn=shop.dsn)
     assert got == [{"name": None}]
-
-
-async def test_a_result_whose_ciphertext_has_no_room_for_its_unset_fields_is_stored(shop):
-    app, got = App(defaults={"encrypted": True}), []
-
-    @app.task("export")
-    def export() -> list[Patch]:
-        return [Patch(name="a")] * 4_500
-
-    export.on_success(lambda tx, event, result: got.append(len(result)))
-    await shop.commit(export.statement())
-    with pytest.warns(RuntimeWarning, match="unset"):
-        await run_tasks(app, dsn=shop.dsn)
-    assert got == [4_500]

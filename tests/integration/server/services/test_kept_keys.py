@@ -163,7 +163,9 @@ async def test_forgetting_by_age_goes_through_all_pages_and_spares_other_queues(
         await shop.ended(key)
     await shop.remove()
     foreign = new_id()
-    await sql(shop.dsn, "INSERT INTO kept_keys VALUES (%s, '', %s, %s, 1, '2020-01-01')", foreign, foreign, foreign)
+    await sql(
+        shop.dsn, "INSERT INTO kept_keys VALUES (%s, '', %s, %s, 1, '2020-01-01', NULL)", foreign, foreign, foreign
+    )
 
     request = ForgetKeys(submitted_before=(await shop.client.get_removal(shop.queue_id)).now)
     while after := (await shop.client.forget_keys(shop.queue_id, request)).next:

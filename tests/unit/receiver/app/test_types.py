@@ -197,25 +197,12 @@ class Order(BaseModel, extra="forbid"):
     patches: dict[int, Patch] = {}
 
 
-class Renaming(BaseModel):
-    dog: Dog
-
-    @pydantic.field_validator("dog", mode="before")
-    @classmethod
-    def renamed(cls, dog):
-        return {"toys": dog["old"]}
-
-
-class RenamingItems(BaseModel):
-    dogs: list[Annotated[Dog, pydantic.BeforeValidator(lambda dog: {"toys": dog["old"]})]]
-
-
-class Shouting(BaseModel, alias_generator=str.upper):
-    charge: Charge
-
-
 class Household(BaseModel):
     dog: Dog
+
+
+class LargeHousehold(Household):
+    cats: int
 
 
 class Price(BaseModel):
@@ -268,10 +255,10 @@ changes = pytest.mark.parametrize(
         (Doubling, Doubling(1), "$.n"),
         (Open, {"data": Decimal("2.5")}, "Decimal at $.data"),
         (Light, Colour.RED, "Colour at $ arrives as Light"),
+        (dict[str, Dog], {"a": {"toy": {}}}, "$.a.toy"),
+        (Home, {"pet": {"fullName": "a", "age": 3}, "since": "2026-01-02"}, "$.pet.age"),
+        (Household, {"dog": {"toy": {}}}, "$.dog.toy"),
         (frozenset[Frozen], frozenset({Frozen()}), "unset field $[...].name"),
-        (Renaming, {"dog": {"old": {}}}, "$.dog.old"),
-        (RenamingItems, {"dogs": [{"old": {}}]}, "$.dogs[0].old"),
-        (Shouting, {"CHARGE": {"CENTS": 1}}, "$.charge.CENTS"),
         (dict[float | Decimal, int], {Decimal("2.5"): 1}, "as a key, the Decimal at $ arrives as float"),
     ],
 )
@@ -284,9 +271,7 @@ dropped = pytest.mark.parametrize(
         (list[Charge], [Charge(1), Refund(1, reason="late")], "$[1].reason"),
         (Typed, {"id": "a", "more": 1}, "$.more"),
         (Tagged, {"userId": 1, "user_id": 2}, "$.user_id"),
-        (dict[str, Dog], {"a": {"toy": {}}}, "$.a.toy"),
-        (Home, {"pet": {"fullName": "a", "age": 3}, "since": "2026-01-02"}, "$.pet.age"),
-        (Household, {"dog": {"toy": {}}}, "$.dog.toy"),
+        (Household, LargeHousehold(dog=Dog(), cats=2), "$.cats"),
         (tuple[Any, Typed], (NOON, {"id": "a", "more": 1}), "$[1].more"),
     ],
 )
@@ -404,9 +389,8 @@ def with_changed_default():
     ],
 )
 def test_unset_fields_arrive_unset_and_with_the_senders_values(kind, value):
-    task = echo(kind, kind)
-    for arrived in (arriving(task, value), succeeded(task, returning(value, kind))):
-        assert (arrived, set_fields(arrived)) == (value, set_fields(value))
+    arrived = arriving(echo(kind), value)
+    assert (arrived, set_fields(arrived)) == (value, set_fields(value))
 
 
 def test_unset_fields_stay_unset_when_exactly_once_hands_the_payload_back():
@@ -423,27 +407,21 @@ def test_unset_fields_of_a_schedules_payload_stay_unset():
     assert task.handler.read(payload_of(task.schedule["payload"])).model_fields_set == {"name"}
 
 
-def test_unset_fields_stay_unset_in_json_that_is_passed_on():
-    stored = msgspec.json.decode(returned(returning(Patch(name="a"), Patch), Limits()).result)
-    assert arriving(echo(Patch), stored).model_fields_set == {"name"}
+def test_a_result_with_unset_fields_keeps_its_json():
+    with pytest.warns(RuntimeWarning, match=r"unset field \$.email"):
+        stored = returned(returning(Patch(name="a"), Patch), Limits()).result
+    assert msgspec.json.decode(stored) == {"name": "a", "email": None}
 
 
-def test_a_reader_without_the_model_gets_all_fields_of_a_result():
-    result = returning(Patch(name="a"), Patch)
-    assert succeeded(echo(Any, dict), result) == {"name": "a", "email": None}
-    assert Patch.model_validate_json(returned(result, Limits()).result) == Patch(name="a")
+def test_the_advice_for_unset_fields_keeps_them_unset():
+    result = Patch(name=None).model_dump(mode="json", by_alias=True, exclude_unset=True)
+    assert succeeded(echo(Any, Patch), returning(result, Patch)).model_fields_set == {"name"}
 
 
 @pytest.mark.parametrize(("kind", "value"), [(Patch, Patch(name="a", email=None)), (Cat, CAT), (dict, Patch())])
 def test_a_payload_that_needs_no_record_of_unset_fields_keeps_its_json(kind, value):
     """A key that an earlier release has stored must still find its task."""
     assert msgspec.json.decode(request(echo(kind), value).payload) == value.model_dump(by_alias=True)
-
-
-def test_a_result_without_room_for_the_record_of_unset_fields_is_stored_without_it():
-    patch = Patch(name="a" * (Limits().result_bytes - len('{"name":"","email":null}')))
-    with pytest.warns(RuntimeWarning, match="unset"):
-        assert succeeded(echo(Any, Patch), returning(patch, Patch)) == patch
 
 
 @pytest.mark.parametrize(

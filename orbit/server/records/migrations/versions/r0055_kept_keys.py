@@ -22,6 +22,7 @@ def upgrade() -> None:
             task_id VARCHAR(32) COLLATE {ascii_bin} NOT NULL,
             succeeded BOOL NOT NULL,
             submitted_at DATETIME(6) NOT NULL,
+            first_submitted_at DATETIME(6) NULL,
             PRIMARY KEY (key_digest)
         ) ENGINE = InnoDB, DEFAULT CHARACTER SET = utf8mb4, COLLATE = {collation("utf8mb4_0900_bin")}
     """)
