@@ -27,7 +27,7 @@ BATCH = 10
 get a seed of their own. The first of them is always the shortest sequence, and does not count."""
 ADVICE = re.compile(r"receiver (replay --missing|quarantine redeliver.*|quarantine discard --cause .*)$")
 CHANGED = "other arguments than Orbit has"
-"""This problem is judged apart, because its advice, `receiver dismiss`, would also dismiss a loss."""
+"""This problem is judged apart, because the operator must decide. Here, the other arguments do no harm."""
 
 
 class Repairs(RuleBasedStateMachine):
@@ -93,6 +93,8 @@ class Repairs(RuleBasedStateMachine):
         """Nothing is lost, so the receiver must go on without a replay."""
         self.restarts += 1
         self.consume()
+        if self.scene.waits_for_loss:
+            return
         with self.scene.running():
             self.scene.restart()
             self.results(number, consume=False)
@@ -106,6 +108,8 @@ class Repairs(RuleBasedStateMachine):
         """A dump is loaded under the receiver while a result waits, with another restart at the table `again`."""
         self.restarts += 1
         self.consume()
+        if self.scene.waits_for_loss:
+            return
         with self.scene.running():
             dump = self.scene.ours.dump() if newest else self.backups[~which % len(self.backups)]
             self.scene.restart(empty=True)
@@ -121,8 +125,12 @@ class Repairs(RuleBasedStateMachine):
             self.check_credits()
             self.scene.end_leases()
             # If the dump has brought back what forbids a replay, the next start says what to do.
-            if self.scene.run("replay --missing").stdout:
+            if self.scene.run("replay --missing").stdout and not self.is_lost_for_good():
                 self.scene.settle()
+
+    def is_lost_for_good(self):
+        """A receiver takes no results until an operator has accepted such a loss."""
+        return any("receiver dismiss" in problem for problem in self.scene.problems() if "are lost" in problem)
 
     def check_chained(self):
         rows, chained = self.scene.rows(), self.scene.chained()
@@ -183,16 +191,19 @@ class Repairs(RuleBasedStateMachine):
         if sys.exception() is not None:
             return
         failing.clear()
-        for _ in range(3):
+        for _ in range(4):
             self.consume()
+            self.check_changed()
+            if self.scene.changed():
+                self.scene.run("replay --missing --accept-other-arguments")
             if (self.removed or self.went_back) and self.scene.outbox("refused"):
                 # A person decides about a row that is older than what Orbit has removed, and about a replayed one that
                 # Orbit never got.
                 self.scene.run("outbox retry --all")
                 self.consume()
-            problems = [one for one in self.scene.problems() if CHANGED not in one]
-            advised = [found[1] for found in map(ADVICE.search, problems) if found]
-            if not advised:
+            problems = self.scene.problems()
+            advised = [found[1] for one in problems if CHANGED not in one and (found := ADVICE.search(one))]
+            if not advised and not self.scene.changed():
                 break
             for command in advised:
                 self.scene.run(*shlex.split(command))
@@ -201,7 +212,6 @@ class Repairs(RuleBasedStateMachine):
         assert [key for key, number in rows.items() if number > 1] == [], "results have two rows"
         self.check_credits()
         self.check_chained()
-        self.check_changed()
         if lost := self.expected - rows.keys():
             assert self.removed, f"a replay could have brought back {lost}: {said}"
             assert re.search("are lost|not_compared|prune --tasks|: invalid", said), f"nothing names the loss of {lost}"

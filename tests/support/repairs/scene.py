@@ -122,6 +122,8 @@ class Scene:
         """`server` gets the receiver's database, in which the statements of `tables` make the user's tables."""
         self._box, self.client, self._server, self._numbers = box, client, server, count(1)
         self._failed_probes = 0
+        self.waits_for_loss = False
+        """Whether the last receiver has taken no results at its start, because earlier ones are lost."""
         database = server.create_database("shop")
         self._account = server.create_account(database, (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, "DELETE"))
         self.variables = box.environ(os.environ) | {"RECEIVER_HANDLER": f"{__name__}:on_result", "RECEIVER_NAME": "a"}
@@ -162,11 +164,15 @@ class Scene:
         return self.finish(*(f"result-{next(self._numbers)}" for _ in range(number)))
 
     def consume(self):
-        """Run a receiver until each delivery is acknowledged or has failed. Return false if it refuses to start."""
+        """Run a receiver until each delivery is acknowledged or has failed, unless it `waits_for_loss`.
+
+        Return false if it refuses to start.
+        """
         self.end_claims()
         try:
             with self.running():
-                self.settle()
+                if not self.waits_for_loss:
+                    self.settle()
                 wait_until(lambda: not self.outbox("waiting"), "the relay to send the tasks", deadline_s=DEADLINE_S)
         except BindingRefused:
             return False
@@ -183,7 +189,8 @@ class Scene:
             return passed
 
         async def work():
-            async with Receiver(variables=self.variables), beside():
+            async with Receiver(variables=self.variables) as receiver, beside():
+                self.waits_for_loss = "receiver dismiss" in (await receiver.problems()).get("loss", "")
                 started.set()
                 await asyncio.to_thread(ending.wait)
 

@@ -125,13 +125,14 @@ def test_results_from_before_the_subscription_come_back_too(shop):
 
 
 def test_a_loss_that_is_older_than_the_retention_is_reported_until_it_is_dismissed(shop):
-    handled(shop, 2)
+    kept = handled(shop, 2)
     backup = shop.ours.dump()
     handled(shop, 3)
     shop.retention()
     status = json.loads(shop.run("status --json").stdout)
     assert (status["problems"], "not_compared_until" in status) == ([], True)
     shop.ours.restore(backup)
+    waiting = []
     for _ in range(2):
         (problem,), verified = shop.problems(), shop.run("verify --platform --json")
         assert "at least 3" in problem
@@ -139,11 +140,12 @@ def test_a_loss_that_is_older_than_the_retention_is_reported_until_it_is_dismiss
         assert "at least 3" in shop.run("doctor").stdout
         # Neither a repair nor later removals make it forget.
         shop.run("replay --missing")
-        handled(shop, 1)
+        waiting += handled(shop, 1)
+        assert (shop.waits_for_loss, shop.rows()) == (True, dict.fromkeys(kept, 1))
         shop.orbit.sql("DELETE FROM removed_deliveries")
         shop.retention()
     shop.run("dismiss")
-    assert (shop.problems(), shop.run("verify --platform").exit_code) == ([], 0)
+    assert_repaired(shop, *kept, *waiting)
 
 
 def test_orbit_remembers_a_bounded_number_of_removed_events(shop):
