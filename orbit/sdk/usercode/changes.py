@@ -34,7 +34,6 @@ from orbit.sdk.usercode.standins import plain
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 _SCALARS: Final = (str, int, float, Decimal, type(None))
-_KEEP_OR_REMOVE: Final = "add it to the type, or leave it out"
 
 
 class Change(NamedTuple):
@@ -56,6 +55,10 @@ class Place(NamedTuple):
     name_keys: bool
     is_payload: bool = False
     is_strict: bool = False
+
+    def remedy_for_drop(self) -> str:
+        remedy = "correct its name, add it to the type, or leave it out"
+        return remedy if self.name_keys else f"{remedy}. ORBIT_LOG_TRACEBACKS=1 shows the name"
 
     def below(self, step: str, field: object = None) -> Place:
         """Return the place of an item or member. It may have any type that one of the alternatives gives it."""
@@ -249,7 +252,7 @@ def _of_members(given: Any, arrived: Any, place: Place) -> Iterator[Change]:
         if name not in members:
             if own or not _takes_unknown(kind, key):
                 path = place.path + step_to(number, key if place.name_keys else None)
-                remedy = _KEEP_OR_REMOVE if is_falsified else None
+                remedy = place.remedy_for_drop() if is_falsified else None
                 yield Change(f"{path} is dropped, because {kind.__name__} does not read it", remedy)
         elif not _equal(part, members[name]):
             yield from _changes(part, members[name], place.below(f".{name}" if name in fields else "[...]", name))
@@ -285,7 +288,7 @@ def _of_dict(given: Mapping[Any, Any], arrived: dict[Any, Any], place: Place) ->
             if not _equal(part, arrived[key]):
                 yield from _changes(part, arrived[key], place.below(step, key if isinstance(key, str) else None))
         elif not place.converted:
-            remedy = _KEEP_OR_REMOVE if place.is_strict and any(map(_is_typed_dict, place.hints)) else None
+            remedy = place.remedy_for_drop() if place.is_strict and any(map(_is_typed_dict, place.hints)) else None
             yield Change(f"{place.path}{step} is dropped, because the type does not have it", remedy)
 
 

@@ -28,6 +28,7 @@ from receiver.core.fatal_errors import explain_error
 from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, ProbablyHandled, Undecided
 from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import Store
+from receiver.core.observe.backlog import read_backlog
 from receiver.core.quarantine.refusal import explain_refusal
 from receiver.core.quarantine.retry import BY_HAND_S, BY_HAND_TIMES, record_failure, retry_in_order
 from receiver.core.quarantine.rows import CALL_S, Quarantine
@@ -155,6 +156,8 @@ async def _store_events(
             if not is_done:  # more may be committed than was printed
                 stored_ids.update(ids_in_state(QuarantineState.STORED, await quarantine.read_states(chosen_ids)))
             await _report_stored(settings, quarantine, sorted(stored_ids))
+        if is_done and not delivery_ids:
+            await _tell_of_results_without_copy(quarantine)
     if unstored := set(chosen_ids) - stored_ids:
         count = f"not stored: {len(unstored)} of {len(set(chosen_ids))}"
         print_stderr(f"{count}; {_READ_DETAILS}" if is_done else count)
@@ -170,6 +173,18 @@ async def _find_discarded(quarantine: Quarantine, delivery_ids: Sequence[str]) -
     states = await quarantine.read_states(delivery_ids)
     in_orbit = await find_orbit_discards(ids_in_state(QuarantineState.OPEN, states))
     return in_orbit.union(ids_in_state(QuarantineState.DISCARDED, states))
+
+
+async def _tell_of_results_without_copy(quarantine: Quarantine) -> None:
+    """The quarantine has no copy if it was full, or if the receiver has stopped before it could write one."""
+    backlog = await try_orbit_request(
+        partial(read_backlog, quarantine=quarantine), "it is not known whether Orbit has further failed results"
+    )
+    if backlog is not None and (count := backlog.failed.total - len(await quarantine.open_delivery_ids())) > 0:
+        print_stderr(
+            f"further failed results, which only Orbit has: {count}. Start a receiver, and run:"
+            " receiver quarantine redeliver"
+        )
 
 
 async def _find_unreported(quarantine: Quarantine) -> list[str]:
@@ -219,10 +234,10 @@ async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[_Writer]:
         await check_tables(lane, writes=ALL_TABLES)
         subscription = await _check_binding(lane, settings)
         fence = await Fence.joined(lane, settings.scope)
-        if subscription is not None:  # Orbit answers
-            await refuse_before_replay(lane, settings)
         admission = Admission(settings, fence.require, fence.check_server)
         await admission.prepare(lane, subscription, (subscription and subscription.binding) or None)
+        if subscription is not None:  # Orbit answers
+            await refuse_before_replay(lane, settings)
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
     async with (
         Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry", hosts=hosts) as lane,

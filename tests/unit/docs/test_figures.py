@@ -11,7 +11,7 @@ from tests.support.contract.pages import Page
 
 FILES = read(RESULTS)
 HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
-BEST, WORST = ("shared_rows", "batch function with an upsert"), ("reading", "named, Django's ORM, nearby")
+BEST, WORST = ("shared_rows", "execute_later, 20 ms away"), ("reading", "named, Django's ORM, nearby")
 CASES = [("shared_rows", "unshared rows"), ("reading", "alone, SQL, 1 ms"), BEST, WORST]
 """The benchmarks and their cases, in the order of the table."""
 

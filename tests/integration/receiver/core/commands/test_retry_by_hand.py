@@ -88,6 +88,18 @@ async def test_an_old_result_that_was_refused_last_is_stored_first(history):
     assert await logged(history) == [1, 2, 3]
 
 
+async def test_all_counts_the_failed_results_that_have_no_copy(history):
+    event, _ = await refused(history)
+    assert (await history.run("quarantine retry --all")).said == []
+    without_copy = await history.result("EXPIRED")
+
+    (said,) = (await history.run("quarantine retry --all")).said
+
+    assert (": 1." in said, await history.orders()) == (True, {event.task_id: 1})
+    assert (await history.run(said.rpartition("run: receiver ")[2])).code == 0
+    assert (await history.delivery_of(without_copy))["state"] == "PENDING"
+
+
 async def stops_at_second(transaction, event):
     if await transaction.fetch("SELECT 1 FROM orders"):
         os.kill(os.getpid(), getattr(signal, os.environ["STOP_WITH"]))
