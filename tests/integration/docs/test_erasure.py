@@ -11,6 +11,7 @@ from datetime import timedelta
 import pytest
 
 from orbit.protocol.json.values import format_time, new_id, parse_time
+from orbit.protocol.limits import Limits
 from orbit.protocol.worker.attempt import Outcome
 from receiver import outbox
 from tests.support.checkout import ROOT
@@ -219,7 +220,9 @@ class Shop:
 @pytest.fixture
 async def shop(tmp_path, mysql, receiver_dsns, receiver):
     """It has its own Orbit, because time passes for the whole database."""
-    async with in_thread(fresh_platform(mysql)) as platform_dsn, running_node(platform_dsn) as node:
+    # The test's worker sends no heartbeats, and holds its tasks while commands run.
+    limits = Limits(session_s=600, task_lease_s=600, read_idle_s=600)
+    async with in_thread(fresh_platform(mysql)) as platform_dsn, running_node(platform_dsn, limits=limits) as node:
         credentials = await fresh_credentials(platform_dsn)
         async with (
             Api(node.base_url, credentials) as api,
