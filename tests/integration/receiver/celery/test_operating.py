@@ -155,7 +155,8 @@ async def test_pages_and_commands_find_a_uuid_in_capitals(bookshop):
 
 async def test_a_review_sends_its_reader_to_the_result_backend(bookshop):
     async with bookshop.working("print_label.apply_async((1042,), task_id='label')") as (_, client):
-        assert "AsyncResult" in await page_with(client, "label", "state needs_review")
+        # A page can read Orbit's task before the crash, and the stored result after it.
+        assert "state needs_review" in await page_with(client, "label", "AsyncResult")
 
 
 async def test_a_body_is_only_a_success_after_its_commit(bookshop, chromium):

@@ -170,6 +170,9 @@ async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, windo
 
 @pytest.mark.long
 async def test_locked_rows_hold_up_no_others_and_cost_no_attempt(shop):
+    # Only calls that just write are cut short, and only once one of them has succeeded.
+    shop.variables["RECEIVER_HANDLER"] = f"{shop_handler.__name__}:on_result"
+    first = await shop.results(1)
     locked = await shop.results(40)
     values = ", ".join(f"('{task}', 'new', 0)" for task in locked)
     await shop.sql(f"INSERT INTO orders (task_id, state, results) VALUES {values}")
@@ -180,14 +183,14 @@ async def test_locked_rows_hold_up_no_others_and_cost_no_attempt(shop):
         others = await shop.results(10)
         process = await stack.enter_async_context(shop.consuming())
         # On a busy machine, a short try can interrupt a good result too. It is then postponed like a locked one.
-        await process.logged(outcome("applied"))
+        await process.logged(outcome("applied"), count=2)
         # Each would hold a transaction for two seconds, if it waited until MySQL gives up.
-        before = takewhile(lambda line: line.get("outcome") != "applied", process.log)
+        before = takewhile(lambda line: line.get("outcome") != "applied" or line["task_id"] in first, process.log)
         assert sum(line.get("errno") == 1205 for line in before) <= 8
         rows = await shop.until(lambda rows: all(row["state"] == "ACKED" or row["epoch"] > 1 for row in rows))
-        assert {row["task_id"] for row in rows if row["state"] == "ACKED"} <= set(others)
+        assert {row["task_id"] for row in rows if row["state"] == "ACKED"} <= {*first, *others}
         await batch_job.sql("COMMIT")
-        await shop.stored_at_first_attempt(process, locked + others)
+        await shop.stored_at_first_attempt(process, first + locked + others)
 
 
 async def test_a_result_that_fails_once_is_stored_by_its_next_attempt_and_leaves_no_problem(shop):

@@ -100,7 +100,7 @@ async def messages(receiver):
     [
         ["quarantine retry $id"],
         pytest.param(["quarantine discard $id", "quarantine retry $id --include-discarded"], marks=pytest.mark.long),
-        pytest.param(["replay --all"], marks=pytest.mark.long),
+        pytest.param(["replay --all --yes"], marks=pytest.mark.long),
     ],
     ids=["retry", "retry after a discard", "replay"],
 )
