@@ -111,7 +111,7 @@ chaos: $(installed) ## Let everything fail at random; SEED=7 SECONDS=300 HISTORI
 	  python -m tests.support.chaos --seed $(SEED) --seconds $(SECONDS) --only "$(ONLY)" --handler $$handler \
 	    $(if $(BESIDE),--beside $(BESIDE)) || exit; \
 	done
-	@$(if $(ONLY),,python -m tests.support.operator --first $(SEED)000 --count $(HISTORIES) --beside 57f6a9e3)
+	@$(if $(ONLY),,python -m tests.support.operator --first $(SEED)000 --count $(HISTORIES) --beside 979b26d9)
 
 bench: $(installed) ## Measure Orbit against others; BENCH=steady runs one
 	@nox --session bench -- $(BENCH)

@@ -10,7 +10,7 @@ from typing import Final
 
 from orbit.protocol.json.members import read_text
 
-VERSION: Final = "0.14.0"
+VERSION: Final = "0.15.0"
 """The release of this code. The package's metadata would name that of the files, which a deploy can have replaced."""
 
 _LAST_UNANNOUNCED: Final = "0.13.0"

@@ -42,6 +42,7 @@ RELEASES = {
     "acdf19e7": Stores(platform="0047", receiver=15, window=1000),
     "da2939c4": Stores(platform="0047", receiver=15, window=1000),
     "57f6a9e3": Stores(platform="0048", receiver=15, window=1000),
+    "979b26d9": Stores(platform="0055", receiver=17, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_REPLAY = "52492b9"
