@@ -13,7 +13,7 @@ The other folders are those features. Each imports the core and, as a rule, only
 
 dashboard/          the pages with the user's tasks and their buttons, for Django's admin and for --page
 tracking/           the state of each task, from Orbit and all tables, for those pages and for commands
-exactly_once/       back-pressure, retries and repairs for tasks with that option
+exactly_once/       the transaction of tasks with that option, which run inside `once`
 celery/             the transport and the result backend for Celery, whose tasks an App then runs
 receipts/           `once` and `first_time`, with which the application's own transaction commits once
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations

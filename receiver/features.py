@@ -40,7 +40,6 @@ _IS_IN_USE: Final[dict[str, Callable[[], bool]]] = {
     "app": _has_app,
     "django": _has_django,
     "celery": lambda: "celery" in sys.modules,
-    "exactly_once": _has_app,
     "receipts": lambda: False,  # this and the next only have hooks for stored rows
     "tracking": lambda: False,
 }
@@ -92,12 +91,12 @@ def variables(given: Mapping[str, str], dsn: object = None, *, stores_results: b
 
 
 def has_user_code(handler: Any) -> bool:
-    """Whether a handler runs code of the user in a result's transaction. An ordinary task runs outside of it."""
+    """Whether a handler runs code of the user on a connection of ours. An ordinary task has its own."""
     from receiver.core.handler.router import Router, has_functions
 
     if not isinstance(handler, Router):
         return handler is not None
-    if getattr(handler, "has_bodies", False):
+    if getattr(handler, "has_exactly_once", False):
         return True
     if getattr(handler, "celery", None) is None:
         return has_functions(handler)

@@ -7,7 +7,9 @@ A restore of that database can lose the rows together with their receipts. So a 
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
+
+import msgspec
 
 from orbit.protocol.errors import InvalidValue
 
@@ -37,3 +39,15 @@ class Receipts(NamedTuple):
     @property
     def text(self) -> str:
         return f"{self.committed} {self.found} {self.task_key}"
+
+
+class _Claim(msgspec.Struct):
+    receipts: Any = None
+
+
+def claimed_in(event_text: str) -> Receipts | None:
+    """Return the receipts that an event names, if any."""
+    try:
+        return Receipts.parse(msgspec.json.decode(event_text, type=_Claim).receipts, "receipts")
+    except InvalidValue:
+        return None

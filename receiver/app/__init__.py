@@ -9,7 +9,8 @@ passes their results to functions, and Orbit's schedules.
   queues           the queue names by which a process chooses its tasks
   retries          the option `retry_on`
   signatures       a task's type annotations, and whether a value would survive the trip through JSON
-  exactly_once     a task whose function runs in the transaction that stores its result
+  exactly_once     runs the function of a task with that option inside `once`
+  repetition       calls such a function again in a replay
   once             recognises a task whose whole function is inside `once`
   encrypted        encrypts the payload and the result of a task
   gate             the worker's hooks around each task, which keep a revoked task from running

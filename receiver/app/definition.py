@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import os
 import typing
+from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 import msgspec
 
 from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
-from orbit.protocol.worker.frames import CAPABILITIES_MAX
+from orbit.protocol.marker import awaits_body
+from orbit.protocol.worker.frames import CAPABILITIES_MAX, Capability
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import WorkerRunner, renew_worker
@@ -28,6 +30,7 @@ from receiver.app.task import Task
 from receiver.core.config.names import DEFAULT_NAME
 from receiver.core.handler import hand_backs
 from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.handler.function import UserFunction
 from receiver.core.handler.router import OTHER_TYPES, NoRoute, Router
 from receiver.encryption.keys import configured_keys
 from receiver.flows.outcome import has_outcome, parse_result, strip_outcome
@@ -38,10 +41,9 @@ if TYPE_CHECKING:
 
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
-    from orbit.protocol.worker.frames import Capability
     from orbit.sdk import OrbitClient, RunnerCounts
+    from orbit.sdk import Task as OrbitTask
     from orbit.sdk.runner.handlers import RegisteredHandler
-    from receiver.core.handler.function import UserFunction
     from receiver.core.handler.router import FollowUpWriter
     from receiver.outbox.request import Options
 
@@ -107,8 +109,11 @@ class App(Router, WorkerRunner):
         self._registry.wanted = self._serves_capability
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
-        self._bodies: dict[tuple[str | None, str], UserFunction] = {}
-        """The functions of the `exactly_once` tasks, by name and versions."""
+        self._replay_handlers: dict[Capability, RegisteredHandler] = {}
+        self._resubmissions: dict[tuple[str | None, str], UserFunction] = {}
+        """The result functions for hand-backs, by name and versions."""
+        self.has_exactly_once = False
+        """Whether any task has that option. Not for applications."""
         self._celery_names: set[str] = set()
         self._per_key_handlers = encrypted.PerKeyHandlers()
         self._resolution_functions: dict[str, UserFunction] = {}
@@ -170,14 +175,10 @@ class App(Router, WorkerRunner):
     def _group_of(self, capability: Capability) -> str | None:
         """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.
 
-        The queues of `exactly_once` tasks are groups like Celery's, because such a task can wait in its slot (see
-        `receiver.exactly_once.back_pressure`).
-
-        For all other tasks, `queue_name` only says which workers take them.
+        Only Celery's queues are such groups. For all other tasks, `queue_name` only says which workers take them.
         """
-        has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
-        takes_turns = has_body or capability.payload_version == CELERY_PAYLOAD_VERSION
-        return self._queue_by_capability.get(capability) if takes_turns else None
+        is_celery = capability.payload_version == CELERY_PAYLOAD_VERSION
+        return self._queue_by_capability.get(capability) if is_celery else None
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:
@@ -193,7 +194,7 @@ class App(Router, WorkerRunner):
 
         The options are the defaults of `submit`. With `cron` or `every_s`, `receiver work` declares a schedule.
         `retry_on` has the exceptions that mean a certain failure, which may be retried. `queue_name` is for `queues`.
-        With `exactly_once`, the function runs as the result function, and a parameter `tx` gets the transaction.
+        With `exactly_once`, the function runs inside `once`, and a parameter `tx` gets the transaction.
         With `encrypted`, its payload and its result are only stored encrypted.
         Raises InvalidConfiguration, InvalidRequest and TypeError, which say what to change.
         """
@@ -202,10 +203,8 @@ class App(Router, WorkerRunner):
 
         def define(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             defaults = self._task_defaults()
-            if options.get("exactly_once"):
-                defaults = {**defaults, **exactly_once.DEFAULT_OPTIONS}
-            elif once.is_wholly_once(function):
-                # `@once` surrounds the whole function, so a second attempt cannot repeat its writes.
+            if options.get("exactly_once") or once.is_wholly_once(function):
+                # `once` surrounds the whole function, so a second attempt cannot repeat its writes.
                 defaults = {"max_attempts": once.DEFAULT_MAX_ATTEMPTS, **defaults, "idempotent": True}
             task = self._define(name, function, {**defaults, **options})
             self.note_task(name, task.queue_name)
@@ -216,15 +215,21 @@ class App(Router, WorkerRunner):
     def _define(self, name: str, function: Callable[..., Any], options: TaskOptions) -> Task[Any, Any, Any]:
         task: Task[Any, Any, Any] = Task(self, name, function, options)
 
-        def add(handler: RegisteredHandler, body: UserFunction | None) -> None:
-            self.add_handler(handler, task.queue_name)
-            if body is not None:
-                self.add_body(name, exactly_once.versions_of(handler), body)
+        resubmission = UserFunction(partial(exactly_once.resubmit, task._defaults))  # noqa: SLF001 - hidden from users only
+        self.has_exactly_once |= task.exactly_once
 
-        add(task.handler, task.body)
+        def add(handler: RegisteredHandler) -> None:
+            self.add_handler(handler, task.queue_name)
+            capability = handler.capability
+            # Also without the option, which a deploy may have removed since the task was handed back.
+            self.add_resubmission(name, f"{capability.handler_version} {capability.payload_version}", resubmission)
+            if task.exactly_once:
+                self.add_replay_handler(handler)
+
+        add(task.handler)
         # Encrypted calls have a handler version that names their encryption key, so each key needs its own
         # registration.
-        self.for_each_key(lambda key_id: add(*task.for_key(key_id)))
+        self.for_each_key(lambda key_id: add(task.for_key(key_id)))
         self.tasks.append(task)
         return task
 
@@ -263,20 +268,25 @@ class App(Router, WorkerRunner):
         """Register the function for a success that an operator has declared. Not for applications."""
         self._resolution_functions[name] = function
 
-    def add_body(self, name: str, versions: str, body: UserFunction) -> None:
-        """Register the function of an `exactly_once` task for the payloads handed back. Not for applications."""
-        self._bodies[name, versions] = body
+    def add_resubmission(self, name: str, versions: str, function: UserFunction) -> None:
+        """Register the result function for a task's hand-backs. Not for applications."""
+        self._resubmissions[name, versions] = function
 
-    @property
-    def has_bodies(self) -> bool:
-        """Whether any task is `exactly_once`. Not for applications."""
-        return bool(self._bodies)
+    def add_replay_handler(self, handler: RegisteredHandler) -> None:
+        """Register what a replay may call to write a task's lost rows again. Not for applications."""
+        self._replay_handlers[handler.capability] = handler
+
+    def handler_for_replay(self, task: OrbitTask) -> RegisteredHandler | None:
+        """Return what `add_replay_handler` has registered for this task, if anything. Not for applications."""
+        return self._replay_handlers.get(
+            Capability(handler=task.handler, handler_version=task.handler_version, payload_version=task.payload_version)
+        )
 
     def _function_for(self, event: Event) -> UserFunction | None:
         """Return the function to call for a result event, or None if the event is only stored.
 
-        Raises NoRoute for a handed-back payload whose body this process lacks, unless the application has called
-        `ignore` for that task. The task has not run yet, so the event must wait for a process that has the body.
+        Raises NoRoute for the hand-back of a task that this process lacks, unless the application has called `ignore`
+        for that task. The task has not run yet, so the event must wait for a process that can submit it again.
         """
         if has_outcome(event):
             return self._function_for_outcome(event)
@@ -284,9 +294,9 @@ class App(Router, WorkerRunner):
             is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None  # by an operator, not by a worker
             resolution = self._resolution_functions.get(event.handler or "") if is_resolved else None
             return resolution or self.own_function_for(event)
-        if (body := self._bodies.get((event.handler, versions))) is None and not self._ignores(event):
+        if (resubmission := self._resubmissions.get((event.handler, versions))) is None and not self._ignores(event):
             raise NoRoute
-        return body
+        return resubmission
 
     def own_function_for(self, event: Event) -> UserFunction | None:
         """Return the function that was registered for an event's type and state. Not for applications."""
@@ -301,14 +311,13 @@ class App(Router, WorkerRunner):
 
         `task.result` needs this id in the outbox row to find the result, but the relay may delay the write for a batch.
 
-        It must not if the task has a result function or a body: the application may see that function's writes,
+        It must not if the task has a result function: the application may see that function's writes,
         conclude that the task is over, and call `task.result` at once.
         """
         if name in self._celery_names:
             return False
         functions = self._routes.get(name, self._routes.get(OTHER_TYPES, {})).values()
-        has_result_function = any(function is not None for function in functions)
-        return has_result_function or any(name == task_name for task_name, _ in self._bodies)
+        return any(function is not None for function in functions)
 
     def _function_for_outcome(self, event: Event) -> UserFunction | None:
         """Return the function for a result that carries an outcome, or None if the Celery task is not over yet.
@@ -331,11 +340,14 @@ class App(Router, WorkerRunner):
         """Return the hook that writes the outcomes of a batch of results, and releases the tasks that wait for them.
 
         An application cannot wait for a Celery task with `after`, because it has no key for it. So for Celery's
-        results, the hook need not query which tasks wait for them.
+        results, the hook need not query which tasks wait for them. A hand-back releases no task, because its own has
+        yet to run.
         """
         from receiver.flows.commit_hook import FlowCommitHook  # a process that only defines tasks need not load this
 
-        return FlowCommitHook(lambda event: event.handler not in self._celery_names)
+        return FlowCommitHook(
+            lambda event: event.handler not in self._celery_names and not awaits_body(event.task_id, event.result)
+        )
 
     def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
         """Have one event's outcome written before the COMMIT.
@@ -357,6 +369,8 @@ class App(Router, WorkerRunner):
         """Run the tasks, as any WorkerRunner does, but any number of times. Their results need a receiver."""
         if not self.taken():
             raise InvalidConfiguration("the app has no tasks; define them with @app.task, with Django in a tasks.py")
+        if self.has_exactly_once and self.celery is None:  # a worker of Celery's tasks needs a database anyway
+            exactly_once.check_database()
         renew_worker(self)  # a plain WorkerRunner could only run once
         return await super().run(client)
 

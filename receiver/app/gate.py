@@ -1,13 +1,8 @@
-"""The *gate* of an App's worker: the hooks that Orbit's runner calls before and after each task.
-
-Revocations are only checked in the worker, never before a body. The reason is that bodies run again when results are
-replayed after a restore of the database. If a revocation had come after the body's first run, a check would skip the
-body in the replay, and its rows would be lost.
-"""
+"""The *gate* of an App's worker: the hooks that Orbit's runner calls before and after each task."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from orbit.protocol import marker
 from orbit.sdk.runner.outcome import Withdrew
@@ -28,16 +23,6 @@ if TYPE_CHECKING:
     from receiver.outbox.records.revocations import Revocation
 
 
-class ReportLimit(Protocol):
-    """Delays a worker's reports while they would give the receiver too much work."""
-
-    def try_send(self, task: AssignedTask) -> bool:
-        """Count a task as reported and return True, unless it must wait."""
-
-    async def wait_to_send(self, task: AssignedTask) -> None:
-        """Wait until there is room, and count the task as reported. Safe to cancel."""
-
-
 class AppGate:
     """Implements the runner's protocol `Gate`. A `HandlerOutcome` ends the attempt, and None lets it go on."""
 
@@ -50,8 +35,6 @@ class AppGate:
         """
         self.revoked: RevocationReader | None = None
         """Reads revocations from the application's database. None in a worker that has no such database."""
-        self.back_pressure: ReportLimit | None = None
-        """None unless the receiver of this process runs `exactly_once` bodies."""
 
     def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> RevocationLookup | None:
         """Return the query for a task's revocations, or None if it cannot be revoked."""
@@ -78,19 +61,8 @@ class AppGate:
     def ended(self, call: AnyCall) -> HandlerOutcome | None:
         return call.outcome
 
-    def try_report(self, task: AssignedTask, result: str | None) -> bool:
-        """Whether a success can be reported to Orbit now. Back pressure only delays one whose body has yet to run."""
-        if self.back_pressure is None or not marker.awaits_body(task.task_id, result):
-            return True
-        return self.back_pressure.try_send(task)
-
-    async def wait_to_report(self, task: AssignedTask) -> None:
-        """Wait until the receiver has room for another body. Safe to cancel."""
-        if self.back_pressure is not None:
-            await self.back_pressure.wait_to_send(task)
-
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
-        """Whether a success can be delivered late, because no result function, body or other task waits for it."""
+        """Whether a success can be delivered late, because no result function or other task waits for it."""
         if self.has_blocked is None or self.has_blocked():
             return False
         return self._is_only_stored(task.handler, task, result)
@@ -100,9 +72,8 @@ class AppGate:
             return False
         if result is None or marker.tag_of(task.task_id, result) is None:
             return True
-        # The result has the marker of a hand-back. Our Celery result backend uses the same marker for what it wants
-        # written when the result is stored. Nothing waits if that is only Celery's task states, such as SUCCESS: there
-        # is then no body to run, no next task to send, and no report to a chord.
+        # The marked result has what our Celery result backend wants written when it is stored. Nothing waits if that is
+        # only Celery's task states, such as SUCCESS: there is then no next task to send, and no report to a chord.
         return has_only_states(result)
 
     async def _revocation_of(self, task: AssignedTask) -> Revocation | None:

@@ -1,13 +1,20 @@
-"""Recognise a task whose whole function is decorated with `once`."""
+"""What an App must know of a task whose whole function is inside `once`."""
 
 from __future__ import annotations
 
-from typing import Final
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from orbit.mysql.dsn import DSN
 
 MARKER_ATTRIBUTE: Final = "_receiver_once"
 """The attribute in which the function that `once` returns refers to itself."""
 
 DEFAULT_MAX_ATTEMPTS: Final = 10
+
+TASK_DSN: Final[ContextVar[DSN | None]] = ContextVar("receiver_task_dsn", default=None)
+"""The database of `exactly_once` tasks in a test or a replay, which need not be the one in the environment."""
 
 
 def is_wholly_once(function: object) -> bool:

@@ -20,7 +20,7 @@ from receiver.app.ended import repeat_outcome
 from receiver.core.records import view_sql
 from receiver.core.records.access import RowReader
 from receiver.flows.records.revocations import find_before_start, find_written_at
-from receiver.outbox.records.revocations import Revocation, Target
+from receiver.outbox.records.revocations import COMMITTED, Revocation, Target
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -153,7 +153,11 @@ class RevocationReader:
     async def _choose_revocation(
         self, lookup: RevocationLookup, stored: list[tuple[Target, Revocation]]
     ) -> Revocation | None:
-        matching = [revocation for target, revocation in stored if target in lookup.targets]
+        matching = [
+            revocation
+            for target, revocation in stored
+            if target in lookup.targets and revocation.terminate_signal != COMMITTED
+        ]
         if not matching:
             return None
         written_at = await find_written_at(self._rows, lookup.key)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast,
 from msgspec import UNSET
 
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
+from orbit.protocol.marker import awaits_body
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.current import reraising_interruption
 from orbit.sdk.usercode.standins import plain
@@ -31,7 +32,7 @@ from receiver.app.signatures import (
 )
 from receiver.core.handler.encryption_scope import has_decrypted
 from receiver.core.handler.router import STATES
-from receiver.encryption.keys import configured_keys, should_encrypt
+from receiver.encryption.keys import should_encrypt
 from receiver.flows.outcome import strip_outcome
 from receiver.outbox.keys import generate_key
 from receiver.outbox.progress import build_task_result
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
     from orbit.protocol.json.decoding import Decoder
     from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.app.options import TaskOptions
-    from receiver.core.handler.function import UserFunction
     from receiver.core.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
     from receiver.outbox.records.sqlalchemy_insert import TaskInsert
@@ -106,20 +106,17 @@ class Task(Generic[T, R, F]):
         except InvalidConfiguration as error:
             raise InvalidConfiguration(f"task {name}: {error}") from None
         self.exactly_once = options.get("exactly_once", False)
-        """Whether the function runs in the transaction that stores the task's result, and not in a worker."""
+        """Whether the function runs inside `once`, and gets the transaction as `tx`."""
         if self.exactly_once not in (True, False):
             raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
-        visible_function = exactly_once.without_tx(function) if self.exactly_once else function
-        base_handler = make_handler(
-            visible_function, name, options.get("version", "v1"), options.get("payload_version", "v1")
-        )
+        called = exactly_once.in_once(function) if self.exactly_once else function
+        base_handler = make_handler(called, name, options.get("version", "v1"), options.get("payload_version", "v1"))
         self._base_handler = dataclasses.replace(base_handler, is_idempotent=options.get("idempotent") is True)
-        """The function with its types, before it is wrapped for retries, encryption or `exactly_once`."""
+        """The function with its types, before it is wrapped for retries or encryption."""
         self._retry_on = retry_on
-        self.handler, self.body = self._build_handler_and_body(self._base_handler)
-        """The function in the form that a worker calls, and with `exactly_once` in the form that a receiver calls."""
+        self.handler = self._build_handler(self._base_handler)
+        """The function in the form that a worker calls."""
         self._defaults = submission_defaults(name, options)
-        self._check_exactly_once(options)
         self._encrypted = options.get("encrypted")
         if self._encrypted is not None:
             should_encrypt(name, self._encrypted)  # only to raise for an invalid value
@@ -139,22 +136,18 @@ class Task(Generic[T, R, F]):
     def schedule(self, arguments: dict[str, Any] | None) -> None:
         self._schedule = arguments
 
-    def for_key(self, key_id: str) -> tuple[RegisteredHandler, UserFunction | None]:
-        """Return `handler` and `body` for the tasks whose payloads this encryption key has encrypted.
+    def for_key(self, key_id: str) -> RegisteredHandler:
+        """Return `handler` for the tasks whose payloads this encryption key has encrypted.
 
         Not for applications. Such tasks have a handler version that names the key, so only a worker with that key gets
         them.
         """
-        handler, body = self._build_handler_and_body(encrypted.handler_for_key(self._base_handler, key_id))
-        return (handler if self.exactly_once else encrypted.with_decryption(handler)), body
+        return encrypted.with_decryption(self._build_handler(encrypted.handler_for_key(self._base_handler, key_id)))
 
-    def _build_handler_and_body(self, base_handler: RegisteredHandler) -> tuple[RegisteredHandler, UserFunction | None]:
-        if self.exactly_once:
-            handler = exactly_once.make_worker_handler(base_handler)
-            return handler, exactly_once.as_result_function(self._function, base_handler)
+    def _build_handler(self, base_handler: RegisteredHandler) -> RegisteredHandler:
         # The result's types are looked up later, because `on_success` is only registered after the task.
         handler = with_result_check(base_handler, cache(self._result_readers))
-        return with_retry_on(handler, self._retry_on), None
+        return with_retry_on(handler, self._retry_on)
 
     def submit(self, payload: T = UNSET, *, key: str | None = None, **options: Unpack[Options]) -> str:  # type: ignore[assignment]
         """With Django, write the task into the outbox, inside `atomic` or a function for a result. Return its key.
@@ -230,8 +223,6 @@ class Task(Generic[T, R, F]):
 
         The result is decoded into the type of that parameter, or else into the type that the task returns.
         """
-        if self.exactly_once:
-            raise TypeError(f"{self.name}: {exactly_once.NO_ON_SUCCESS_MESSAGE}")
         self._register_result_function({"SUCCEEDED"}, with_decoded_result(function, self._function))
         self._on_success = function
         return function
@@ -249,15 +240,10 @@ class Task(Generic[T, R, F]):
         elif payload is UNSET:
             payload = None
         payload = check_payload(self.name, self._base_handler, payload)
-        self._check_exactly_once(options)
         is_encrypted = should_encrypt(self.name, self._encrypted) or self._inherits_encryption(payload, key)
         key = generate_key(self.name) if key is None else key
-        base_handler = self._base_handler
         if is_encrypted:
             payload, options = encrypted.encrypt_submission(self.name, payload, str(plain(key)), options)
-            base_handler = encrypted.handler_for_key(base_handler, configured_keys()[0].id)
-        if self.exactly_once:
-            exactly_once.check_payload_fits(self.name, exactly_once.versions_of(base_handler), payload)
         return payload, key, options
 
     def _inherits_encryption(self, payload: object, key: str | None) -> bool:
@@ -285,10 +271,6 @@ class Task(Generic[T, R, F]):
         success_functions = [task._on_success for task in self._app.tasks if task.name == self.name]  # noqa: SLF001 - this class
         return result_readers(self._function, next(filter(None, success_functions), None))
 
-    def _check_exactly_once(self, options: Options) -> None:
-        if self.exactly_once and options.get("concurrency_key") is not None:
-            raise TypeError(f"{self.name}: a concurrency_key does not hold with exactly_once; lock a row instead")
-
     def _revoke(self, key: str, session: Any) -> Any:
         """Write a revocation. With an async session, return an awaitable that does."""
         key, queue_id = plain(key), self._defaults.get("queue_id")
@@ -310,12 +292,14 @@ class Task(Generic[T, R, F]):
         return execute(PROGRESS, parameters)
 
     def _decode(self, event: Event) -> R:
+        if awaits_body(event.task_id, event.result):  # the release that has stored it has kept no value
+            return cast("R", None)
         with reraising_interruption():
             return self._decoder(strip_outcome(event).result)
 
     @cached_property
     def _decoder(self) -> Callable[[str | None], R]:
-        return (lambda _: cast("R", None)) if self.exactly_once else result_decoder(self._function)
+        return result_decoder(self._function)
 
     def _register_result_function(self, states: set[str], function: Callable[..., Any]) -> None:
         try:

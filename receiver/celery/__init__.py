@@ -24,8 +24,8 @@ The modules share these terms:
   *collector* gathers it, and it travels in the task's result and commits with that. Other backends have no collector.
   An outcome is *secondhand* if it does not come from the task's own run.
 - An *internal task* is one that this package sends for its own work, such as the following three.
-- An *announcement* runs Celery's hooks and steps for an outcome that the tracer has not seen, as after a crash, an
-  operator's decision or the commit of a body. It has the original message, with the outcome in the field `end`.
+- An *announcement* runs Celery's hooks and steps for an outcome that the tracer has not seen, as after a crash or an
+  operator's decision. It has the original message, with the outcome in the field `end`.
 - A *carrier* only returns an outcome, or a part of one, that cannot travel in its own task's result.
 - A *notice* stores the state REVOKED for the ids of a revocation.
 - A *replay* processes old results again, as after a restore.
@@ -40,7 +40,6 @@ beat/             runs Celery's scheduler in one of the workers
 control/          remote control, through a table
 running/          runs a task in a worker
 backend           the result backend
-exactly_once/     runs a task with the option `exactly_once` in the transaction that stores its result
 other_backends/   supports result backends other than ours
 results/          supports our result backend: a task's outcome, and chords
 tracer/           calls Celery's own request and tracer

@@ -16,7 +16,7 @@ from orbit.runtime.tracebacks import cut_traceback
 
 REQUEUE_PAUSE_S: Final = 1.0
 """The delay before a task that has raised `Reject(requeue=True)` runs again. Without it, a task that is always rejected
-would fill the database. An `exactly_once` task is always delayed, and any other only after its first few requeues.
+would fill the database. It only applies after the first few requeues.
 """
 
 _MAX_TEXT_LENGTH: Final = 4000
@@ -29,10 +29,7 @@ _run_methods: Final[set[CodeType]] = set()
 
 
 class Discarded(Exception):
-    """An operator has given up an `exactly_once` task, by discarding the result with which its body was to commit.
-
-    The body has not committed.
-    """
+    """Releases up to 0.14.0 have stored this exception for an `exactly_once` task that an operator has given up."""
 
 
 def failure_details(error: BaseException) -> dict[str, str]:
@@ -112,15 +109,6 @@ def truncate_traceback(text: str | None) -> str | None:
     if text is None or len(text) <= 2 * _MAX_TEXT_LENGTH:
         return text
     return f"{truncate_text(text[:-_MAX_TEXT_LENGTH])}\n{text[-_MAX_TEXT_LENGTH:]}"
-
-
-def failure_outcome(error: Exception) -> dict[str, object]:
-    """Return an announcement's field `end` for a body that has raised `error`."""
-    exception = serialize_exception(error)
-    traceback_text = "".join(traceback.format_tb(error.__traceback__))[-_MAX_TEXT_LENGTH:]
-    # This is JSON within the payload's JSON, because an exception can have strings that Orbit refuses in a payload.
-    described = json.dumps({"exception": exception, "traceback": traceback_text})
-    return {"state": "FAILED", "code": "TASK_RAISED", "error": described}
 
 
 def restore_exception(end: Mapping[str, str], task: Any) -> Exception:

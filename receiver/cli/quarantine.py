@@ -78,26 +78,6 @@ def retry() -> None:
 
 @quarantine.command(
     cls=LazyCommand,
-    work="receiver.cli.commands.quarantine_retry:resubmit",
-    epilog=examples("receiver quarantine resubmit DELIVERY_ID", "receiver quarantine resubmit --all"),
-)
-@_delivery_ids_argument
-@click.option("--all", "everything", is_flag=True, help="All waiting results of tasks that had exactly_once.")
-@json_option
-def resubmit() -> None:
-    """Run waiting exactly_once tasks as ordinary tasks.
-
-    This is the way out for a task that is too slow for exactly_once. First pause its queue, replace the option with
-    @once, deploy, and resume the queue. Each result is then stored together with a new task, which has the same
-    arguments. So the task is submitted once, and never if its body has committed.
-    This needs the settings of `receiver work`.
-
-    The exit code is 0 if all are submitted, and 1 otherwise.
-    """
-
-
-@quarantine.command(
-    cls=LazyCommand,
     work="receiver.cli.commands.quarantine:redeliver",
     epilog=examples("receiver quarantine redeliver", "receiver quarantine redeliver --cause KeyError"),
 )

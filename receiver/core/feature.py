@@ -6,32 +6,31 @@ called. Each async hook is safe to cancel.
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-    from contextlib import AbstractAsyncContextManager
+    from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient
     from receiver.core.command.check import Check
-    from receiver.core.consume.deliveries import RetryRules
-    from receiver.core.consume.reporting import ExceptionFields
     from receiver.core.consume.services import Services
-    from receiver.core.inbox.queue import Observer
     from receiver.core.observe.survey import Examination, Survey
     from receiver.core.observe.unanswered import Unanswered
     from receiver.core.quarantine.rows import Quarantine
-    from receiver.core.restore.fence import Fence
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
     from receiver.core.setup.misspelt import IgnoredSetting
 
-    ReplayCheck: TypeAlias = Callable[[Sequence[Event]], Awaitable[int]]
-    """Returns how many tasks it has held for an operator."""
+
+class ReplayCheck(Protocol):
+    async def __call__(self, events: Sequence[Event], *, is_their_turn: bool) -> int:
+        """Return by how many the tasks that it holds for an operator have grown.
+
+        `is_their_turn` says that the replay has stored all earlier results.
+        """
 
 
 class Project(NamedTuple):
@@ -79,14 +78,6 @@ class Feature:
     def start_orbit(self, context: Any) -> Mapping[str, str] | None:
         """Start an Orbit once for this context of click, and return the environment that leads to it. This blocks."""
 
-    def queue_observer(self, handler: object, transactions: int) -> Observer | None:
-        """Return what the inbox's queue must tell of its entries."""
-
-    def retry_rules(
-        self, client: OrbitClient, quarantine: Quarantine, fence: Fence, fields: ExceptionFields
-    ) -> RetryRules | None:
-        """Return the rules for one batch of deliveries."""
-
     def add_services(self, services: Services) -> None:
         """Add what runs beside the event's path. A receiver that serves metrics calls this for all features."""
 
@@ -98,11 +89,8 @@ class Feature:
     def cleaner(self) -> Cleaner | None:
         """Return the feature's part in retention and in `receiver prune`."""
 
-    def discarding(
-        self, quarantine: Quarantine, delivery_ids: Sequence[str], fence: Fence
-    ) -> AbstractAsyncContextManager[None]:
-        """Return the context in which these events are marked as discarded."""
-        return nullcontext()
+    async def after_discard(self, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
+        """Do what follows once these events are marked as discarded."""
 
     async def replay_check(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> ReplayCheck | None:
         """Return what a replay must call with results that the database may lack, before it stores them."""

@@ -123,9 +123,6 @@ class ConsumeSettings(Settings):
     """What the user has set, or None."""
     chosen_message_retention: timedelta | Literal["off"] | None = None
     """What the user has set, or None."""
-    max_concurrent_calls: int | None = None
-    """The most calls of the handler at once. It is the App's concurrency if that has `exactly_once` tasks, because the
-    function of such a task runs as a call of the handler."""
     slots: int = 0
     """How many tasks this process runs at once. Each may open a connection. Only `receiver work` sets this."""
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
@@ -150,9 +147,7 @@ class ConsumeSettings(Settings):
 
     @property
     def spare_transactions(self) -> int:
-        """How many more can be finishing; see `InboxQueue`. A task of `exactly_once` keeps its slot until COMMIT."""
-        if self.max_concurrent_calls is not None:
-            return 0
+        """How many more can be finishing; see `InboxQueue`."""
         return min(MAX_SPARE_TRANSACTIONS, self.allowance.most // 2 - self.transactions)
 
     @property

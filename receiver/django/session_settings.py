@@ -39,6 +39,11 @@ def possible_aliases(dsn: DSN) -> list[str]:
     return [] if dsn in _unused_by_django else _candidates(dsn)
 
 
+def find_alias(dsn: DSN) -> str | None:
+    """Return the entry of DATABASES that leads to the DSN's database, if any. This blocks."""
+    return next((alias for alias in _candidates(dsn) if _leads_to(connections[alias], dsn)), None)
+
+
 def _candidates(dsn: DSN) -> list[str]:
     """The entry that the project has named, or "default", comes first."""
     aliases = [alias for alias, database in connections.settings.items() if _may_be_same_database(database, dsn)]

@@ -1,19 +1,17 @@
-"""What a receiver does for tasks with the option `exactly_once`. Most tasks should use `once` instead.
+"""The option `exactly_once`: a worker calls the task's function inside `once`, and passes it the transaction as `tx`.
 
-A worker does not run such a task, but *hands back* its payload as the result. The task's function, its *body*, then
-runs in the transaction that stores this result.
+call                runs the function with its receipt, or without one in an eager task
+connections         chooses the connection: Django's, or else one of our own
+django_transaction  the transaction of `once` on Django's connection
+transaction         `tx`, for a plain function and for an async one
+joining             `tx.join`
+engine              SQLAlchemy's engine, connection and session on that connection
+link                the connection as the function gets it, which it cannot commit
+parameters          no I/O: writes the parameters that a driver cannot
+origins             no I/O: the keys of the tasks that the function sends
+resubmission        submits a task again that an earlier release has only handed back
+records/            the SQL
+previous_release    keeps a worker of 0.14.0 from running a task that has committed
 
-hooks          its part in the core's work
-back_pressure  keeps a backlog of bodies in Orbit's queue
-own_retries    retries a failed body or gives it up, as its Celery task has decided
-giving_up      discards a body's event, together with its notice
-notice         builds the task that reports a discard to Celery (no I/O)
-resubmission   replaces a waiting body with an ordinary task
-
-This package builds on App, Celery and the quarantine. So the parts that those need themselves are below it:
-
-receiver.celery.exactly_once  makes a body of a Celery task
-receiver.app.exactly_once     makes a body of an App's task
-receiver.core.handler.hand_backs   reads the stored result, whose marker is in `orbit.protocol.marker`
-receiver.core.inbox.attempts       the exceptions by which a body asks for a retry, or gives up
+`receiver.app.exactly_once` and `receiver.celery.running.exactly_once` connect their tasks with this package.
 """

@@ -52,10 +52,7 @@ class FlowCommitHook:
 
 
 def add_outcome(transaction: Transaction, event: Event, outcome: TaskOutcome) -> None:
-    """Have an outcome written before the COMMIT. A later call for the same event replaces it.
-
-    This is also called for an `exactly_once` task, because its outcome only arises in this transaction.
-    """
+    """Have an outcome written before the COMMIT. A later call for the same event replaces it."""
     _pending_writes_of(transaction).outcomes[event.event_id] = event, outcome
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -10,16 +9,16 @@ from receiver import features
 from receiver.core.feature import Feature
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
+    from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient
     from receiver.core.consume.services import Services
     from receiver.core.feature import ReplayCheck
     from receiver.core.observe.survey import Examination
     from receiver.core.quarantine.rows import Quarantine
-    from receiver.core.restore.fence import Fence
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
 
@@ -46,19 +45,18 @@ class Hooks(Feature):
 
         return FlowsCleaner()
 
-    @asynccontextmanager
-    async def discarding(
-        self, quarantine: Quarantine, delivery_ids: Sequence[str], fence: Fence
-    ) -> AsyncIterator[None]:
+    async def after_discard(self, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
         from receiver.flows.repairs import notify_of_discards
 
-        yield
         await notify_of_discards(quarantine, delivery_ids)
 
     async def replay_check(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> ReplayCheck | None:
         from receiver.flows.derived_tasks import compare_tasks_of
 
-        return None if settings.handler is None else partial(compare_tasks_of, client, lanes)
+        async def compare(events: Sequence[Event], *, is_their_turn: bool) -> int:
+            return await compare_tasks_of(client, lanes, events)
+
+        return None if settings.handler is None else compare
 
     async def after_replay(self, client: OrbitClient, lanes: LanePool) -> tuple[int, int]:
         from receiver.flows.derived_tasks import compare_after_replay

@@ -26,7 +26,7 @@ def refuse_unless_accepted(function_name: str) -> None:
     if (state := sys.modules.get("celery._state")) is None:
         return
     task, apps = state.get_current_worker_task(), apps_of_celery_worker(state)
-    if task is not None and not task.request.is_eager and not getattr(task, "exactly_once", False):
+    if task is not None and not task.request.is_eager:
         apps = [task.app]
     elif task is None and threading.current_thread() is threading.main_thread():
         return  # as in a listener of the worker's start. Any other thread may work for a task

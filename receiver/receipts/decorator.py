@@ -99,7 +99,7 @@ def once(
         # A decorator has no line in the task, so the line that calls its wrapper stands in. With a key it cannot,
         # because a deploy can add that key to the decorator without changing the task.
         callers = wrapped_by if wrapped_by or step_key else callers_from(sys._getframe(1))  # noqa: SLF001 - documented
-        dispatch = partial(_dispatch_call, key=step_key, digest=digest, callers=callers)
+        dispatch = partial(dispatch_call, key=step_key, digest=digest, callers=callers)
         if source is None:
             return dispatch(_atomic_class()(), function, args, kwargs)
         from receiver.receipts.sessions import SessionTransaction
@@ -144,7 +144,7 @@ def _call_while_handling(error: BaseException | None, call: Callable[[], Any]) -
         return call()
 
 
-def _dispatch_call(
+def dispatch_call(
     transaction: Transaction,
     function: Callable[..., Any],
     args: tuple[Any, ...],

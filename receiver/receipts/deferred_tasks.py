@@ -17,8 +17,8 @@ Writer: TypeAlias = Callable[[Any], object]
 
 
 class _DeferredTasks:
-    def __init__(self) -> None:
-        self.writers: list[Writer] = []
+    def __init__(self, take: Callable[[Writer], object]) -> None:
+        self.take = take
         self.lock = threading.Lock()
         self.is_open = True
 
@@ -28,10 +28,17 @@ _DEFERRED: Final[ContextVar[_DeferredTasks | None]] = ContextVar("receiver_held_
 
 @contextmanager
 def deferring_tasks() -> Iterator[list[Writer]]:
-    deferred = _DeferredTasks()
+    writers: list[Writer] = []
+    with passing_tasks_to(writers.append):
+        yield writers
+
+
+@contextmanager
+def passing_tasks_to(take: Callable[[Writer], object]) -> Iterator[None]:
+    deferred = _DeferredTasks(take)
     token = _DEFERRED.set(deferred)
     try:
-        yield deferred.writers
+        yield
     finally:
         _DEFERRED.reset(token)
         with deferred.lock:  # a thread or an asyncio task that the block has started can outlive it
@@ -48,5 +55,5 @@ def defer_task(writer: Writer) -> bool:
         return False
     with deferred.lock:
         if deferred.is_open:
-            deferred.writers.append(writer)
+            deferred.take(writer)
         return deferred.is_open

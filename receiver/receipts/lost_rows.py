@@ -7,6 +7,9 @@ lost unless this database has stored or pruned that result, under any receiver's
 Orbit runs no task again that has succeeded. So a rerun is a new task, whose handler sees the first one's key, and skips
 the steps that still have receipts. It also repeats what the task does outside of `once`, so its row in the outbox is
 written as refused. That commits before the replay stores the result, which would hide the loss from the next replay.
+
+A task with `exactly_once` does nothing outside of `once`, so the replay calls its function at once; see
+`receiver.app.repetition`. Only if that fails is its rerun held.
 """
 
 from __future__ import annotations
@@ -14,22 +17,22 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-import msgspec
 from msgspec import UNSET
 
-from orbit.protocol.errors import ErrorCode, InvalidValue
+from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.tasks import LABELS_MAX
-from orbit.protocol.receipts import RERUN_LABEL, Receipts
+from orbit.protocol.receipts import RERUN_LABEL, claimed_in
 from orbit.sdk import HTTPError, InvalidRequest, RecoverySafety
 from orbit.sdk.http.waiting import patiently
 from receiver import features
+from receiver.app.repetition import repeat_attempt
 from receiver.core.records import view_sql
 from receiver.core.records.access import RowReader
 from receiver.core.records.holds import ANY_RECEIPT
 from receiver.core.records.outbox.replayed import rerun_reason
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.records.outbox.states import RowState
-from receiver.core.records.outbox.transitions import WRITE_STEPS
+from receiver.core.records.outbox.transitions import DISCARD, WRITE_STEPS
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.adoption import RETRY_FOR_S
 from receiver.core.restore.exemptions import read_exemptions
@@ -48,10 +51,6 @@ if TYPE_CHECKING:
 _NO_RERUN: Final = "; it cannot run again, because {}, so put its rows back by hand, and discard this"
 
 
-class _Claim(msgspec.Struct):
-    receipts: Any = None
-
-
 class LostRows:
     """The methods raise OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat."""
 
@@ -59,24 +58,41 @@ class LostRows:
         self._client, self._lanes, self._settings = client, lanes, settings
         self._queue_id = settings.credentials.queue_id
         self._rows = RowReader(lanes, {"queue_id": self._queue_id}, CALL_TIMEOUT_S)
+        self._app: Any = features.app_for(settings.handler)
+        self._held: set[str] = set()
+        """The ids of the tasks whose reruns this replay has held."""
 
     async def is_database_of_tasks(self) -> bool:
         """Another subscriber of the queue, with a database of its own, has never had the receipts."""
-        has_app = features.app_for(self._settings.handler) is not None
-        return has_app or bool(await self._rows.fetch(ANY_RECEIPT))
+        return self._app is not None or bool(await self._rows.fetch(ANY_RECEIPT))
 
-    async def hold(self, events: Sequence[Event]) -> int:
-        """Hold a rerun for each of these results whose rows are lost, and return their number."""
+    async def hold(self, events: Sequence[Event], *, is_their_turn: bool) -> int:
+        """Hold a rerun for each of these results whose rows are lost, and stay so. This is a `ReplayCheck`."""
+        held_before = len(self._held)
         lacking = [event for event in events if await self._lacks_receipts(event)]
-        lost = await self._never_stored(lacking) if lacking else []
-        for event in lost:
-            await self._write(await self._rerun_of(event))
-        return len(lost)
+        for event in await self._never_stored(lacking) if lacking else ():
+            task = await self._find_task(event)
+            if is_their_turn and task is not None and await self._writes_rows_again(task, event):
+                await self._discard_rerun(event)
+            else:
+                await self._write(_rerun_of(event, task))
+                self._held.add(event.task_id)
+        return len(self._held) - held_before
+
+    async def _writes_rows_again(self, task: Task, event: Event) -> bool:
+        if self._app is None or (handler := self._app.handler_for_replay(task)) is None:
+            return False
+        await repeat_attempt(handler, task, event, self._settings.dsn)
+        return not await self._lacks_receipts(event)
+
+    async def _discard_rerun(self, event: Event) -> None:
+        """This replay or an earlier one may have held it before the result's turn."""
+        values = {"queue_id": self._queue_id, "keys": [str(_key_of_rerun(event))]}
+        await self._lanes.run_again(lambda tx: tx.execute(DISCARD, values), budget_s=CALL_TIMEOUT_S)
+        self._held.discard(event.task_id)
 
     async def _lacks_receipts(self, event: Event) -> bool:
-        try:
-            claimed = Receipts.parse(msgspec.json.decode(event.text, type=_Claim).receipts, "receipts")
-        except InvalidValue:
+        if (claimed := claimed_in(event.text)) is None:
             return False
         ((total, of_attempt),) = await self._rows.fetch(
             histories.COUNT_WITH_ATTEMPT, task_key=claimed.task_key, attempt_id=event.attempt_id or ""
@@ -96,23 +112,13 @@ class LostRows:
             and exempt.reason_for(event.event_id, event.occurred_at) not in {"duplicate", "pruned"}
         ]
 
-    async def _rerun_of(self, event: Event) -> dict[str, Any]:
-        """Return the row of a rerun. If there can be none, the row has no request, and only reports the loss."""
-        key, reason = derive_key(f"rerun of {event.task_id}"), rerun_reason(event.task_id)
-        row = {"key": str(key), "handler": event.handler, "request": "", "sha256": "", "head_start_s": 1, "trace": None}
+    async def _find_task(self, event: Event) -> Task | None:
         try:
-            task = await patiently(partial(self._client.get_task, event.task_id), RETRY_FOR_S)
+            return await patiently(partial(self._client.get_task, event.task_id), RETRY_FOR_S)
         except HTTPError as error:
             if error.code != ErrorCode.NOT_FOUND:
                 raise
-            return row | {"reason": reason + _NO_RERUN.format("Orbit does not show it to this application")}
-        try:
-            built = _build_rerun(task, key)
-        except InvalidRequest:
-            return row | {"reason": reason + _NO_RERUN.format(f"it has {LABELS_MAX} labels, or exceeds another limit")}
-        request = bytes.fromhex(built["request_hex"]).decode()
-        columns = {"request": request, "sha256": built["request_sha256"], "head_start_s": built["head_start_s"]}
-        return row | columns | {"reason": reason}
+            return None
 
     async def _write(self, row: dict[str, Any]) -> None:
         size = len(row["request"].encode())
@@ -120,6 +126,25 @@ class LostRows:
             [row | {"queue_id": self._queue_id, "bytes": size, "state": RowState.REFUSED.value, "at": None}]
         )
         await self._lanes.run_again(lambda tx: tx.execute(insert), budget_s=CALL_TIMEOUT_S)
+
+
+def _key_of_rerun(event: Event) -> str:
+    return derive_key(f"rerun of {event.task_id}")
+
+
+def _rerun_of(event: Event, task: Task | None) -> dict[str, Any]:
+    """Return the row of a rerun. If there can be none, the row has no request, and only reports the loss."""
+    key, reason = _key_of_rerun(event), rerun_reason(event.task_id)
+    row = {"key": str(key), "handler": event.handler, "request": "", "sha256": "", "head_start_s": 1, "trace": None}
+    if task is None:
+        return row | {"reason": reason + _NO_RERUN.format("Orbit does not show it to this application")}
+    try:
+        built = _build_rerun(task, key)
+    except InvalidRequest:
+        return row | {"reason": reason + _NO_RERUN.format(f"it has {LABELS_MAX} labels, or exceeds another limit")}
+    request = bytes.fromhex(built["request_hex"]).decode()
+    columns = {"request": request, "sha256": built["request_sha256"], "head_start_s": built["head_start_s"]}
+    return row | columns | {"reason": reason}
 
 
 def _build_rerun(task: Task, key: str) -> dict[str, Any]:

@@ -105,7 +105,7 @@ class Run:
     def database(self) -> str | None:
         """The name of the receiver's database, if this process knows it."""
         try:
-            return DSN.parse(Environment(self._variables()).secret(DSN_VARIABLE), source=DSN_VARIABLE).database
+            return DSN.parse(Environment(self.variables()).secret(DSN_VARIABLE), source=DSN_VARIABLE).database
         except ValueError:
             return None
 
@@ -142,7 +142,7 @@ class Run:
 
     def own_connections(self) -> OwnConnections:
         """Return a pool for a statement outside of the application's transactions. Raises SettingsError."""
-        return get_pool(self._variables)
+        return get_pool(self.variables)
 
     def check_can_have_receipt(self, used_by: str = "once") -> None:
         """Raise RuntimeError if a call cannot have a receipt now."""
@@ -211,7 +211,8 @@ class Run:
         # step would be repeated.
         return Stopped if self.context.cancelled.is_set() or self.attempt.is_overdue() else None
 
-    def _variables(self) -> Mapping[str, str]:
+    def variables(self) -> Mapping[str, str]:
+        """Return the variables that name the receiver's database."""
         return VARIABLES
 
     def _can_resume_elsewhere(self) -> bool:

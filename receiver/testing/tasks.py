@@ -2,15 +2,13 @@
 
 They take the tasks that the application has committed into the outbox, run each as a worker would, and store its result
 as a receiver would.
-
-The body of an `exactly_once` task is called while the task's result is stored. So its retries happen in
-`_store_with_retries`, and those of any other task in `_run_with_retries`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -34,16 +32,15 @@ from orbit.sdk.runner.outcome import Withdrew, judge
 from orbit.sdk.runner.threads import Threads
 from receiver.app.encrypted import decrypt_payload
 from receiver.app.gate import gate_of
+from receiver.app.once import TASK_DSN
 from receiver.app.retries import DeclaredFailure
 from receiver.app.revoked import RevocationReader
-from receiver.core.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.records.access import RowReader, sql
 from receiver.core.records.outbox.transitions import MARK_SUBMITTED
 from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
 from receiver.django.installed import receiver_name
 from receiver.encryption.messages import decrypt_message
-from receiver.exactly_once.notice import failure_notice_row, notice_insert_statement
 from receiver.features import as_handler
 from receiver.flows.checks import JoinChecker
 from receiver.outbox.records.revocations import REVOKED
@@ -52,8 +49,6 @@ from receiver.outbox.request import decode_request
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from orbit.protocol.events.event import Event
     from orbit.sdk import SubmitTask
     from orbit.sdk.runner.handlers import RegisteredHandler
@@ -61,8 +56,6 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
 
 _LIMITS: Final = Limits()
-_MAX_DELIVERIES: Final = 1000
-"""The body of an `exactly_once` task may ask for retries without end, but a test must end."""
 
 
 class Submitted(NamedTuple):
@@ -113,7 +106,10 @@ async def run_tasks(
     app.discover()
     dsn = dsn or _dsn_in_celery(app) or await get_test_dsn_async()
     events: list[Event] = []
-    async with Lane(DSN.parse(dsn, source="dsn"), name="receiver-testing") as lane:
+    database = DSN.parse(dsn, source="dsn")
+    async with AsyncExitStack() as stack:
+        stack.callback(TASK_DSN.reset, TASK_DSN.set(database))
+        lane = await stack.enter_async_context(Lane(database, name="receiver-testing"))
         # Each round runs the tasks that the previous one has submitted. Only the first round, in which `events` is
         # still empty, includes tasks with a delay.
         while tasks := await _read_waiting_tasks(lane, name or receiver_name(), delayed=not events):
@@ -133,8 +129,7 @@ async def run_tasks(
                 task_fields = {"key": key, "handler": task.handler, "labels": task.labels or None}
                 event = make_event(task_id=task_id, queue_id=queue_id or QUEUE_ID, **task_fields, **outcome_fields)  # type: ignore[arg-type]
                 events.append(event)
-                store = partial(apply, app, event, dsn=dsn, name=name or receiver_name(), timeout_s=timeout_s)
-                await (store() if raise_errors else _store_with_retries(lane, event, store))
+                await apply(app, event, dsn=dsn, name=name or receiver_name(), timeout_s=timeout_s)
     return events
 
 
@@ -150,30 +145,6 @@ async def _is_revoked(app: App, revoked: RevocationReader, task: SubmitTask, key
     payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
     lookup = gate_of(app).lookup_for(key, task.payload_version, payload)
     return lookup is not None and await revoked.find(lookup) is not None
-
-
-async def _store_with_retries(lane: Lane, event: Event, store: Callable[[], Awaitable[object]]) -> None:
-    """Call `store` until the body of the event's task stops asking for a retry.
-
-    If the body raises GivingUp, its result is not stored. Instead, a notice is written to the outbox, which runs
-    Celery's failure hooks.
-    """
-    for attempt in range(1, _MAX_DELIVERIES + 1):
-        # This tells the body which attempt it is, as Orbit's count of deliveries does in production.
-        token = ATTEMPTS.set({event.event_id: attempt})
-        try:
-            await store()
-        except Retrying:
-            continue
-        except GivingUp as answer:
-            notice = failure_notice_row(event, answer.end)
-            assert notice is not None
-            insert = partial(Transaction.execute, statement=notice_insert_statement(notice), parameters=notice)
-            await lane.run(insert, budget_s=STORE_TIMEOUT_S)
-        finally:
-            ATTEMPTS.reset(token)
-        return
-    raise TaskFailed(f"{event.handler} still asks for a retry after {_MAX_DELIVERIES} tries")
 
 
 def run_tasks_sync(

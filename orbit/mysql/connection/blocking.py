@@ -66,6 +66,7 @@ def connect(
     row_lock_s: int,
     metadata_lock_s: int,
     answer_s: int | None = None,
+    client_flag: int = 0,
 ) -> pymysql.Connection[pymysql.cursors.Cursor]:
     """Connect to the first host that answers. If there are several, it must also accept writes.
 
@@ -80,7 +81,7 @@ def connect(
         return set_statement(idle_s=IDLE_S, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s, version=version)
 
     settle = partial(_settle, settings=settings, autocommit=autocommit)
-    return _connect_to_primary(dsn, settle, answer_s)
+    return _connect_to_primary(dsn, settle, answer_s, client_flag)
 
 
 def connect_with_defaults(dsn: DSN) -> pymysql.Connection[pymysql.cursors.Cursor]:

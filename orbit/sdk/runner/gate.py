@@ -25,11 +25,5 @@ class Gate(Protocol):
     def ended(self, call: AnyCall) -> HandlerOutcome | None:
         """Note that the attempt is about to be reported, and return the outcome that counts."""
 
-    def try_report(self, task: AssignedTask, result: str | None) -> bool:
-        """Return whether this success can be reported now. Otherwise, it keeps its slot during `wait_to_report`."""
-
-    async def wait_to_report(self, task: AssignedTask) -> None:
-        """Wait until the success can be reported. This is cancelled if the report cannot wait any longer."""
-
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
         """Whether nobody waits for this success, so that Orbit can deliver it with the next batch."""

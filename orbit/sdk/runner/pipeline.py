@@ -16,7 +16,6 @@ from typing import Protocol, TypeAlias
 from orbit import tracing
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.grant import local_deadline
-from orbit.protocol.worker.attempt import Outcome
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import OrbitError
 from orbit.sdk.runner.call import AnyCall, Call
@@ -110,7 +109,6 @@ class Pipeline:
                 )
             execution = await self._admit(execution)
             execution = await self._call(execution)
-            await self._hold_report(execution)
             if inside and not live.running:
                 inside = False
                 self._slots.leave()
@@ -256,24 +254,6 @@ class Pipeline:
         elif live.stopped is StopReason.DEADLINE and not call.killable:  # a child's call logs this, with the line
             _log.warning("handler %s: attempt %s ran out of time", execution.handler, live.attempt.attempt_id)
         return await self._conclude(execution, call.outcome if self._gate is None else self._gate.ended(call))
-
-    async def _hold_report(self, execution: Execution) -> None:
-        """Let the gate delay a success. The wait must cost no attempt, so it takes at most half of the time left."""
-        live, report = execution.live, execution.report
-        if self._gate is None or report is None or report.outcome is not Outcome.SUCCEEDED:
-            return
-        if self._gate.try_report(execution.task, report.result):
-            return
-        assert execution.deadline is not None, "set by the start"
-        waiting = asyncio.create_task(self._gate.wait_to_report(execution.task), name=f"orbit-runner-hold {live}")
-        waiting.add_done_callback(lambda _: live.changes.notify())
-        try:
-            await live.changes.until(
-                lambda: waiting.done() or self._slots.draining or live.told is not None,
-                (lease_clock.now() + execution.deadline) / 2,
-            )
-        finally:
-            waiting.cancel()
 
     async def _conclude(self, execution: Execution, outcome: HandlerOutcome | None) -> Execution:
         """Decide the report. `outcome` is None if the handler has not ended."""

@@ -135,9 +135,6 @@ def work(
     except InvalidConfiguration as error:
         fail(str(error), EXIT_USAGE)
     settings = dataclasses.replace(settings, slots=app.concurrency)
-    # The bodies of `exactly_once` tasks run inside the receiver's transactions, so --concurrency applies to those too.
-    if app.has_bodies:
-        settings = dataclasses.replace(settings, max_concurrent_calls=app.concurrency)
     # A reload must not wait for a long task.
     waits_for_tasks = reload_pipe is None and celery_worker is not None
     drain_s = _drain_timeout_s(drain, waits_for_tasks=waits_for_tasks)

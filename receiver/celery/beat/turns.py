@@ -59,7 +59,7 @@ class BeatRunner:
 
         After a cancellation, the lease expires by itself.
         """
-        # A lane of its own, because those of the pool can all be busy with exactly_once tasks.
+        # A lane of its own, because those of the pool can all be busy with result functions.
         async with Lane(settings.dsn, name="receiver-beat", hosts=lanes.hosts, allowance=settings.allowance) as writer:
             election = _LeaderElection(self._server, settings, self._candidate, lanes, writer)
             election_task = asyncio.create_task(election.run_until_drain(shutdown), name="receiver-beat")

@@ -58,7 +58,7 @@ class Listener:
         self._queue_id = settings.credentials.queue_id
         self._allowance = settings.allowance
         self._lanes = lanes
-        # The pool's connections can all be busy with exactly_once tasks, which may even be waiting for our reply.
+        # The pool's connections can all be busy with result functions, which may even be waiting for our reply.
         self._writer = Lane(settings.dsn, name="receiver-control", hosts=lanes.hosts, allowance=self._allowance)
         self._thread = ThreadPoolExecutor(1, "receiver-control")
         self._stalled = stalled

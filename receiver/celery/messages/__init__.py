@@ -9,5 +9,5 @@ encrypted    decides which messages are encrypted, and encrypts them
 large        keeps a large message in the application's database
 steps        gives the steps of a canvas idempotency keys, so that one which is published twice runs once
 first_sent   records when a message's work was first sent, which decides whether a revocation applies to it
-values       serializes a value, such as that of an exactly_once body, to carry it inside a message
+values       serializes a value to carry it inside a message
 """

@@ -122,9 +122,6 @@ def _declared_option(task: Any) -> object:
 
 
 def _find_problem(task: Any, value: object) -> IgnoredSetting | None:
-    # An `exactly_once` body only runs when its task has ended in Orbit, and freed its key.
-    if getattr(task, "exactly_once", False):
-        return _with_exactly_once(task.name)
     if callable(value):
         return None if _can_be_called(value, task) else _wrong_parameters(task.name)
     return None if _is_valid_key(value) else _wrong_type(task.name)
@@ -174,10 +171,8 @@ def _takes_var_keywords(signature: inspect.Signature) -> bool:
     return any(parameter.kind is parameter.VAR_KEYWORD for parameter in signature.parameters.values())
 
 
-def key_from_call_option(celery: Any, task_name: str, value: object) -> str | None:
+def key_from_call_option(task_name: str, value: object) -> str | None:
     """Raises InvalidRequest."""
-    if value is not None and getattr(celery.tasks.get(task_name), "exactly_once", False):
-        raise _refusal(_with_exactly_once(task_name))
     return _to_orbit_key(task_name, value)
 
 
@@ -231,7 +226,7 @@ def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, is_starmap: bool) -> 
     """
     signature = kwargs.get("task", {})
     name = signature.get("task")
-    if (key := key_from_call_option(celery, name, signature.get("options", {}).get(OPTION))) is not None:
+    if (key := key_from_call_option(name, signature.get("options", {}).get(OPTION))) is not None:
         return key
     if not has_option(task := celery.tasks.get(name)):
         return None
@@ -270,11 +265,6 @@ def _text_of(key: str | int | UUID) -> str:
     if isinstance(key, str):
         return key
     return int.__repr__(key) if isinstance(key, int) else UUID.__str__(key)
-
-
-def _with_exactly_once(task_name: str) -> IgnoredSetting:
-    reason = f"task {task_name}: its {OPTION} does not hold with exactly_once"
-    return IgnoredSetting(reason, "use @once instead, or rename the option", is_refused=True)
 
 
 def _wrong_parameters(task_name: str) -> IgnoredSetting:

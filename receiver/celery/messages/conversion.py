@@ -38,15 +38,13 @@ from orbit.protocol.limits import Limits
 from orbit.protocol.receipts import RERUN_LABEL
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import ATTEMPT
-from receiver.app import exactly_once
 from receiver.app.once import is_wholly_once
 from receiver.app.queues import version_for_queue
-from receiver.celery.messages import concurrency, encrypted, envelope, steps, values
+from receiver.celery.messages import concurrency, encrypted, envelope, first_sent, steps, values
 from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
-from receiver.core.handler import hand_backs
 from receiver.encryption.cipher import argument_digests
 from receiver.encryption.messages import decrypt_message, find_ciphertext
-from receiver.outbox.keys import DerivedKey, derive_key, generate_key
+from receiver.outbox.keys import DerivedKey, generate_key
 from receiver.outbox.records.inserts import DIGEST_LABEL
 from receiver.outbox.request import Options
 
@@ -105,11 +103,11 @@ def is_exactly_once(task: Any) -> bool:
 
 
 def is_wrapped_in_once(task: Any) -> bool:
-    """Whether the decorator `once` surrounds the whole function of a task.
+    """Whether `once` surrounds the whole function of a task, as its decorator or by the option `exactly_once`.
 
     This reads `run` of the class, because `autoretry_for` and Sentry wrap that of the instance.
     """
-    return is_wholly_once(getattr(task.__class__, "run", None))
+    return is_exactly_once(task) or is_wholly_once(getattr(task.__class__, "run", None))
 
 
 def is_idempotent(task: Any) -> bool:
@@ -125,10 +123,6 @@ def find_exactly_once_task(celery: Any, message: Message) -> Any:
     """Return the `exactly_once` task that a message calls, by itself or through a map. Otherwise, return None."""
     task = celery.tasks.get(_called_task_name(message))
     return task if is_exactly_once(task) else None
-
-
-def calls_ordinary_task(celery: Any, message: Message) -> bool:
-    return _called_task_name(message) in celery.tasks and find_exactly_once_task(celery, message) is None
 
 
 def _called_task_name(message: Message) -> str:
@@ -165,9 +159,6 @@ def build_submission(celery: Any, message: Message) -> Submission:
     }
     if eta := headers.get("eta"):
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
-    runs_exactly_once = find_exactly_once_task(celery, message) is not None
-    if runs_exactly_once:
-        options |= exactly_once.DEFAULT_OPTIONS
     tracker = steps.CURRENT_TRACKER.get()
     if tracker:
         message = message | tracker.inherited_fields(headers)
@@ -186,11 +177,23 @@ def build_submission(celery: Any, message: Message) -> Submission:
     attempt = ATTEMPT.get() if steps.LINEAGE_FIELD in message else None
     if attempt and (first_key := attempt.context.labels.get(RERUN_LABEL)):  # the retry of a rerun is a rerun too
         task.options["labels"] = (task.options["labels"] or {}) | {RERUN_LABEL: first_key}
-    if runs_exactly_once:
-        # The worker will hand the payload back as the task's result, so it must also fit into a result.
-        versions = hand_back_versions(message, commits_outcome=_uses_our_backend(celery))
-        exactly_once.check_payload_fits(task.handler, versions, task.payload)
     return _compressed_if_long(task, message) if step_key else task
+
+
+def build_copy(celery: Any, message: Message, key: str, *, include_nested: bool) -> Submission:
+    """Return a task that takes the place of the one with this key, whose message was handed back.
+
+    Only call it where `generate_key` derives a key, because no other task inherits a lineage.
+    """
+    lineage = steps.lineage_of(message, key)
+    if lineage.link_id_seed != lineage.key:
+        message = with_link_ids(celery, message, lineage.link_id_seed, include_nested=include_nested)
+    inherited = {first_sent.KEY_FIELD: first_sent.from_message(message, key).key, **lineage.as_message_fields()}
+    requeues = {steps.REQUEUES_FIELD: message.get(steps.REQUEUES_FIELD, 0)}
+    fields = {name: value for name, value in (inherited | requeues).items() if value is not None}
+    # It was in time when its worker handed it back.
+    headers = {name: value for name, value in message["headers"].items() if name != "expires"}
+    return build_submission(celery, message | fields | {"headers": headers})
 
 
 def _is_safe_to_repeat(celery: Any, message: Message) -> bool:
@@ -224,7 +227,7 @@ def concurrency_key_of(celery: Any, message: Message) -> str | None:
     """Return a message's concurrency key, or None. The call's option overrides the task's. Raises InvalidRequest."""
     name, call_option = message["headers"]["task"], message["properties"].get(concurrency.OPTION)
     if call_option is not None:
-        key = concurrency.key_from_call_option(celery, _called_task_name(message), call_option)
+        key = concurrency.key_from_call_option(_called_task_name(message), call_option)
         if key is not None:
             return key
     if name in MAP_TASKS:
@@ -233,20 +236,6 @@ def concurrency_key_of(celery: Any, message: Message) -> str | None:
         args, kwargs = _decode_body(message)[:_EMBED]
         return concurrency.key_from_task_option(task, args, kwargs)
     return None
-
-
-def hand_back_versions(message: Message, *, commits_outcome: bool) -> str:
-    """Return the format tag of the result with which a worker hands an `exactly_once` message to the receiver.
-
-    The tag is one text, and has no part in routing. It is called "versions" because, for a task that is not Celery's,
-    the same place in the result has the versions of its handler and its payload.
-
-    `commits_outcome` says that the task's state and next steps will commit together with the rows of its function.
-    That case and encryption have tags of their own, which stored results have too, so they may never change.
-    """
-    if commits_outcome:
-        return hand_backs.CELERY_WITH_END
-    return hand_backs.CELERY_ENCRYPTED if ENCRYPTED in message else hand_backs.CELERY
 
 
 def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
@@ -259,15 +248,6 @@ def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
         return None
     has_option = is_text and f'"{ENCRYPTED}"' in message["body"]
     return _decode_body(message) if has_option or encrypted.is_in_use(celery) else None
-
-
-def _uses_our_backend(celery: Any) -> bool:
-    """Guess by the name in the app's settings.
-
-    That is good enough, because a sender uses it only to choose the format tag with which it checks that the message
-    will fit into a result.
-    """
-    return "receiver.celery" in str(celery.backend_cls or celery.conf.result_backend)
 
 
 def _check_size(message: Message) -> None:
@@ -312,11 +292,6 @@ def with_link_ids(celery: Any, message: Message, link_id_seed: str, *, include_n
 def build_announcement(message: Message, **end: object) -> Submission:
     """Return the announcement that the task of a message has finished. The keywords become its field `end`."""
     return _build_announcement(message, end, generate_key(ANNOUNCE_HANDLER))
-
-
-def build_discard_announcement(payload: bytes, event_id: str, end: Mapping[str, object]) -> Submission:
-    """Return the announcement that an operator has discarded a result. However often that is done, it is one task."""
-    return _build_announcement(parse_stored_message(payload), end, derive_key(f"discard of {event_id}"))
 
 
 def _build_announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:

@@ -64,11 +64,7 @@ _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 def track_run(message: Message) -> Iterator[None]:
     """Surround the run of a message. If the message is encrypted, so is all that the task stores and sends."""
     conceal_in_logs()
-    # An `exactly_once` task is called as a result function, so it already has a scope. Mark that one instead of a new
-    # one, because the `on_commit` callbacks that the task registers run in it after this block, and may send tasks too.
-    scope_of_call = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
-    run = scope_of_call or EncryptionScope()
-    run.is_encrypted |= ENCRYPTED in message
+    run = EncryptionScope(is_encrypted=ENCRYPTED in message)
     token = _CURRENT_RUN.set(run)
     _RUNS_OF_PROCESS.add(run)
     try:

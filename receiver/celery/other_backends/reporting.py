@@ -26,7 +26,8 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
         return _run_encrypted(work, context.task_id) if encrypted.is_encrypted_run() else work()
     except Withdrawn as stop:
         # This is limited to tasks that have called `once`. Any other task gets its review.
-        if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.has_used_once():
+        needs_success = (context.effect_uncertain and receipts.has_used_once()) or receipts.has_committed_exactly_once()
+        if needs_success and stop.code in NON_FINAL_CODES:
             # The outcome is empty, because the receiver has nothing to write for Celery. The fields mark the result as
             # `continued`, so that the receiver does not take it for the task's real success.
             return build_result(TaskOutcome(), context.task_id, **continuation_fields(stop))

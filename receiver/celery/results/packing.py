@@ -117,14 +117,6 @@ def _move_into_carriers(
     return staying, carriers
 
 
-def pack_without_limit(collector: OutcomeCollector) -> PackedOutcome:
-    """Return the outcome whatever its size.
-
-    This is for a body, whose transaction writes the outcome directly, so that it never passes through Orbit.
-    """
-    return _build_outcome(collector)
-
-
 def _build_outcome(
     collector: OutcomeCollector, *, max_content_bytes: int = results.PIECE_BYTES, max_payload_bytes: float = math.inf
 ) -> PackedOutcome:

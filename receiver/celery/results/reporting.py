@@ -20,6 +20,7 @@ from receiver.app.encrypted import encrypt_failure_details, encrypt_to_members
 from receiver.celery.messages import encrypted, large
 from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
+from receiver.celery.tracer import receipts
 from receiver.celery.tracer.run import NON_FINAL_CODES, continuation_fields
 from receiver.encryption.cipher import max_ciphertext_length
 from receiver.flows.outcome import TaskOutcome, build_result
@@ -50,7 +51,7 @@ def run_and_attach_outcome(
         with collecting.collect_into(collector):
             value = work()
     except (WorkerFailure, WorkerCancelled) as stop:
-        if context.effect_uncertain and stop.code in NON_FINAL_CODES:
+        if (context.effect_uncertain or receipts.has_committed_exactly_once()) and stop.code in NON_FINAL_CODES:
             # A review would be needless: a task that gets another attempt after a crash may run twice, and its retry is
             # just one more run. See `continuation_fields`.
             return build_result(

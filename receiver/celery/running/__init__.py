@@ -6,5 +6,6 @@ announcing     sends an announcement, and runs the internal tasks of our result 
 announcement   runs Celery's code for an announcement
 eager_hook     wraps Celery's `apply`, whenever Celery is imported
 eager          prepares an eager call, which needs no worker
+exactly_once   calls the function of a task with that option inside `once`
 bodies         reads a large message from MySQL, where its task runs
 """

@@ -8,19 +8,17 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from functools import wraps
 from typing import Any, Final
 from weakref import WeakSet
 
 from celery import Signature
-from celery.exceptions import Ignore
 
 from orbit.protocol.encrypted import ENCRYPTED
-from receiver.app.exactly_once import takes_tx
 from receiver.celery.messages import encrypted
-from receiver.celery.messages.conversion import MAP_TASKS, is_exactly_once
+from receiver.celery.messages.conversion import MAP_TASKS
+from receiver.celery.running import exactly_once
 from receiver.celery.sending import blocks
 from receiver.celery.tracer import aio_pool, awaiting
 from receiver.receipts.deferred_tasks import is_deferring_tasks
@@ -83,32 +81,4 @@ def _prepare_all_tasks(celery: Any) -> None:
             continue  # a test has mocked it, and would remove our wrapper with its mock
         _prepared_tasks.add(task)
         awaiting.prepare_task(task)
-        if is_exactly_once(task) and takes_tx(task.run):
-            attribute = awaiting.function_attribute_of(task)
-            setattr(task, attribute, _with_tx(task.name, getattr(task, attribute)))
-
-
-def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object]:
-
-    @wraps(function)
-    def call(*args: object, **kwargs: object) -> object:
-        # Only the task that `apply` was called for gets a `tx`. If it calls another task as a plain function, that gets
-        # none, as in a worker.
-        is_applied = awaiting.EAGER_TASK_NAME.get() == name
-        if not is_applied or "tx" in inspect.signature(function).bind_partial(*args, **kwargs).arguments:
-            return function(*args, **kwargs)
-        from receiver.celery.exactly_once import eager_transaction  # it needs SQLAlchemy
-        from receiver.core.handler.lock_advice import explain_with_lock
-
-        with eager_transaction.open_transaction() as tx:
-            try:
-                return function(*args, **kwargs, tx=tx)
-            except Ignore as error:
-                # An ignored task commits, as in a worker.
-                ignored = error
-            except TypeError as error:
-                explain_with_lock(error)
-                raise
-        raise ignored
-
-    return call
+        exactly_once.prepare_task(task)

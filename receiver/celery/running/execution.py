@@ -29,7 +29,6 @@ from receiver.celery.messages import first_sent, steps
 from receiver.celery.messages.conversion import (
     build_submission,
     concurrency_key_of,
-    find_exactly_once_task,
     with_link_ids,
 )
 from receiver.celery.other_backends import plain_results
@@ -72,8 +71,7 @@ class TaskExecution(TracedRun):
         Raises Withdrawn if the message is sent again, and WorkerFailure if the key cannot be computed.
         """
         celery, key = self._task.app, context.key or context.task_id
-        # An `exactly_once` task is checked even with a key, so that `concurrency_key_of` refuses that.
-        if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
+        if context.concurrency_key is not None:
             return
         try:
             if concurrency_key_of(celery, self._message) is None:
@@ -93,8 +91,6 @@ class TaskExecution(TracedRun):
         task, request, conf = self._task, self._request, self._task.app.conf
         soft_limit_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
-        # An errback with `exactly_once` is sent as a task, instead of being called inline. If a deploy has removed that
-        # option since, it arrives here, and must get the arguments of an inline call.
         args = errbacks.restore_arguments(task, self._request_dict, request.args)
         key = context.key or context.task_id
         lineage = steps.lineage_of(self._message, key)

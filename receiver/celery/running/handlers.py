@@ -12,14 +12,13 @@ from msgspec import Raw
 
 from orbit.protocol.limits import Limits
 from orbit.runtime.logs import get_logger
-from orbit.runtime.task_logs import enter_task
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.celery import backend
-from receiver.celery.exactly_once import body
 from receiver.celery.messages import concurrency, encrypted
 from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
+    build_copy,
     find_exactly_once_task,
     parse_and_decrypt_message,
 )
@@ -27,23 +26,24 @@ from receiver.celery.other_backends import django_results
 from receiver.celery.other_backends.reporting import run_without_collecting
 from receiver.celery.results import packing
 from receiver.celery.results.reporting import run_and_attach_outcome
-from receiver.celery.running import announcing
+from receiver.celery.running import announcing, exactly_once
 from receiver.celery.running.announcement import AnnouncementRun
 from receiver.celery.running.execution import TaskExecution
-from receiver.celery.sending import outages, revoking
+from receiver.celery.sending import outages, revoking, writing
 from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.celery.tracer import errbacks
 from receiver.core.handler import hand_backs
 from receiver.core.handler.origin import ORIGIN, Origin
 from receiver.core.inbox.cause import RESTORE_KEY_ADVICE
 from receiver.encryption.cipher import Damaged, KeyMissing, max_ciphertext_length
+from receiver.exactly_once.origins import with_origin_label
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit.protocol.events.event import Event
     from receiver.celery.messages.conversion import Message
-    from receiver.core.handler.transaction import SyncTransaction
+    from receiver.core.handler.transaction import Transaction
 
 KEY_MISSING: Final = "KEY_MISSING"
 
@@ -79,10 +79,8 @@ class Handlers:
                 execution.refuse_plain_outcome(context)
             execution.receive()
             execution.require_concurrency_key(context)
-            # This must come after TaskExecution, which refuses a message whose content type the app does not accept.
-            if find_exactly_once_task(self._celery, message) is not None:
-                return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
-            value = execution.execute(context)
+            with exactly_once.running(self._celery, message):
+                value = execution.execute(context)
             return value if keeps_value else _json_copy_if_it_fits(task, value)
 
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
@@ -91,15 +89,23 @@ class Handlers:
             collector = OutcomeCollector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
             return run_and_attach_outcome(work, collector, headers, context, keeps_value=keeps_value)
 
-    def run_body(self, tx: SyncTransaction, event: Event) -> None:
-        """Run an `exactly_once` task whose message `run` has handed back, in the transaction that stores it."""
-        enter_task(event.task_id, event.handler, event.labels)
-        message = encrypted.mark_if_task_is_encrypted(
-            self._celery, parse_and_decrypt_message(hand_backs.handed_back_payload(event))
-        )
-        with encrypted.track_run(message):
-            task = self._task_of(message)
-            body.run_body(self._celery, task, message, tx, event, has_our_backend=self.has_our_backend(task))
+    def repeat(self, payload: Raw, context: TaskContext) -> None:
+        """In a replay, call the function of a message again if it has `exactly_once`, and otherwise do nothing."""
+        message = self._parse_message(payload)
+        if find_exactly_once_task(self._celery, message) is not None:
+            with encrypted.track_run(message), exactly_once.running(self._celery, message):
+                exactly_once.Repetition(self._task_of(message), message).call_function(context)
+
+    async def resubmit(self, tx: Transaction, event: Event) -> None:
+        """Send the message of a hand-back again; see `receiver.exactly_once.resubmission`. Safe to cancel.
+
+        Like a requeued message, the new task inherits the lineage, and with it the receipts and next steps.
+        """
+        message = parse_and_decrypt_message(hand_backs.handed_back_payload(event))
+        submission = build_copy(self._celery, message, event.key or event.task_id, include_nested=self._has_backend)
+        labels = with_origin_label(submission.options.get("labels") or {})
+        for statement in writing.build_statements(submission._replace(options=submission.options | {"labels": labels})):
+            await tx.execute(statement)
 
     def announce(self, payload: Raw, context: TaskContext) -> object:
         message = self._parse_message(payload)

@@ -33,6 +33,7 @@ from receiver.core.handler.origin import ORIGIN
 from receiver.django.installed import django_settings, is_django_app_configured
 from receiver.outbox.records.inserts import CompanionWrite
 from receiver.outbox.request import QUEUE_VARIABLE, build_row, resolve_queue_id, with_payload_comparison
+from receiver.receipts.call import CURRENT_TRANSACTION
 from receiver.receipts.deferred_tasks import defer_task, is_deferring_tasks
 
 if TYPE_CHECKING:
@@ -137,8 +138,8 @@ def _commit_at_once(celery: Any, message: Message) -> None:
     # Inside a result function (`call`), a task's idempotency key is normally derived from the event in `ORIGIN`, so a
     # repeated call sends nothing new. But this task survives if the function is rolled back and called again. A plugin
     # such as celery-singleton then takes its lock a second time, and no task would run to release it. So `ORIGIN` is
-    # hidden here, and the task gets a new key each time.
-    token = ORIGIN.set(ORIGIN.get() if call is None else None)
+    # hidden here, and the task gets a new key each time. The same goes for the function of an `exactly_once` task.
+    token = ORIGIN.set(ORIGIN.get() if call is None and CURRENT_TRANSACTION.get() is None else None)
     try:
         task = build_submission(celery, message)
     finally:

@@ -162,7 +162,7 @@ def _claim_call(task: Any) -> bool:
     if not (request.called_directly or request.get("receiver_was_called")):
         request.receiver_was_called = True
         # A task with the option `exactly_once` must not be async. In a worker, its coroutine is left unawaited, so that
-        # `receiver.celery.exactly_once.body` finds it and raises an error.
+        # `receiver.celery.running.exactly_once` finds it and raises an error.
         return request.is_eager or not is_exactly_once(task)
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         module = frame.f_globals.get("__name__", "")

@@ -26,7 +26,7 @@ from receiver.app.exactly_once import takes_tx, without_tx
 from receiver.celery import failures
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages import concurrency, values
-from receiver.celery.messages.conversion import is_exactly_once, is_wrapped_in_once
+from receiver.celery.messages.conversion import is_wrapped_in_once
 from receiver.celery.tracer.task_proxy import TaskProxy
 
 _EXCEPTION_HEADER: Final = "errback_exception"
@@ -73,7 +73,7 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
     if task is None or errback.subtask_type:
         return False  # Celery sends it anyway
     has_concurrency_key = errback.options.get(concurrency.OPTION) is not None or concurrency.has_option(task)
-    return has_concurrency_key or is_exactly_once(task) or is_wrapped_in_once(task)
+    return has_concurrency_key or is_wrapped_in_once(task)
 
 
 class _ErrbackProxy(TaskProxy):
@@ -119,8 +119,8 @@ def _send_as_task(errback: Any, request: Any, error: Exception, traceback: str |
         with suppress(EncodeError, InvalidRequest):
             send_with(all_fields, _serializable_attributes(vars(error)), serializer=serializer)
             return
-    # No serializer could encode it, or it was too large: an exactly_once message has a lower size limit than an
-    # ordinary one. The errback must run all the same, so it gets only the fields that identify the request.
+    # No serializer could encode it, or it was too large. The errback must run all the same, so it gets only the fields
+    # that identify the request.
     send_with({name: fields.get(name) for name in ("id", "task", "root_id", "parent_id", "retries")}, {})
 
 

@@ -51,7 +51,7 @@ class CeleryRun(runs.Run):
         self.scope = (
             f"celery {message['headers'].get(steps.NESTING_HEADER) or 0}"  # stored receipts depend on this text
         )
-        self.has_used_once = False
+        self.has_used_once = self.has_committed_exactly_once = False
         self.error: Exception | None = None
         """What the task's function has raised, unless that only asks Celery to retry, ignore or reject it."""
 
@@ -65,7 +65,7 @@ class CeleryRun(runs.Run):
         super().check_can_have_receipt(used_by)
         self.has_used_once = True
 
-    def _variables(self) -> Mapping[str, str]:
+    def variables(self) -> Mapping[str, str]:
         return database_variables()
 
     def _can_resume_elsewhere(self) -> bool:
@@ -163,6 +163,16 @@ def error_of_function() -> Exception | None:
 
 def has_used_once() -> bool:
     return (run := _current_run()) is not None and run.has_used_once
+
+
+def note_exactly_once_commit() -> None:
+    if (run := _current_run()) is not None:
+        run.has_committed_exactly_once = True
+
+
+def has_committed_exactly_once() -> bool:
+    """If so, Orbit must get a success even if the task is ignored, because only that tells a replay of its receipt."""
+    return (run := _current_run()) is not None and run.has_committed_exactly_once
 
 
 def _current_run() -> CeleryRun | None:

@@ -43,7 +43,7 @@ CODES_KNOWN_TO_CELERY: Final = NON_FINAL_CODES | {
 """The error codes of the outcomes that Celery has already seen. All others need an announcement."""
 
 COMMITTED: Final = "committed"
-"""The field of an announced outcome which says that an `exactly_once` task has committed its state and next steps."""
+"""Releases up to 0.14.0 have set this field of an announced outcome if its state and next steps were committed."""
 
 
 class TracedRun:
@@ -55,7 +55,7 @@ class TracedRun:
         self._task, self._message = task, message
         self._should_requeue = False
         self._tracer_error: InvalidConfiguration | None = None
-        """Why the task's own tracer must not be used. Announcements and `exactly_once` bodies do not need it."""
+        """Why the task's own tracer must not be used. Announcements and replays do not need it."""
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
             message_copy = envelope.with_defaults(message)
@@ -151,10 +151,6 @@ class TracedRun:
     @property
     def _stores_result(self) -> bool:
         return not (self._request.ignore_result or isinstance(self._task.backend, DisabledBackend))
-
-    @property
-    def needs_value(self) -> bool:
-        return self._stores_result or any(self._request_dict.get(field) for field in ("callbacks", "chain", "chord"))
 
     def _trace(
         self,

@@ -37,7 +37,6 @@ from receiver.celery.apps import TRANSPORT
 from receiver.celery.control import counting
 from receiver.celery.control.listener import Listener
 from receiver.celery.control.node import ControlNode
-from receiver.celery.messages.conversion import is_exactly_once
 from receiver.celery.sending import transactional
 from receiver.celery.tracer.run import TracedRun, parse_time_limit
 from receiver.celery.worker import bootsteps, children, preflight, printing
@@ -297,11 +296,6 @@ def _find_ineffective_settings(celery: Any, pool: str, *, uses_processes: bool) 
     tasks_with_limits = [task for task in celery.tasks.values() if task.time_limit or task.soft_time_limit]
     if not uses_processes and (tasks_with_limits or conf.task_time_limit or conf.task_soft_time_limit):
         yield "time limits", "they need the prefork pool, or --processes"
-    if exactly_once_names := sorted(task.name for task in tasks_with_limits if is_exactly_once(task)):
-        yield (
-            f"time limits of {', '.join(exactly_once_names[:10])}",
-            "with exactly_once, a task has about 4.7 s; @once keeps its limits",
-        )
     if steps := bootsteps.skipped_step_names(celery):
         todo = "require only the worker's timer or the consumer's connection, or use worker_ready and worker_shutdown"
         yield f"bootsteps {', '.join(steps)}", todo

@@ -30,7 +30,6 @@ from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.handlers import register
 from orbit.sdk.runner.service import registry_of
 from orbit.sdk.usercode.named import not_imported
-from receiver.app import exactly_once
 from receiver.app.encrypted import handler_for_key
 from receiver.app.queues import version_for_queue
 from receiver.app.signatures import with_decoded_result
@@ -40,13 +39,12 @@ from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
     ANY_WORKER_VERSION,
     LARGE_ANNOUNCE_HANDLER,
-    MAP_TASKS,
     PAYLOAD_VERSION,
     backend_version_of,
     is_exactly_once,
     routed_queue_of,
 )
-from receiver.celery.running import announcing, bodies
+from receiver.celery.running import announcing, bodies, exactly_once
 from receiver.celery.running.handlers import Handlers
 from receiver.celery.sending import misspelt, revoking
 from receiver.celery.tracer import aio_pool, awaiting
@@ -92,6 +90,7 @@ class TaskRegistrar:
         trace.setup_worker_optimizations(self._celery, TracedRun.hostname)
         for name in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
             app.on(name)(self._dispatch_by_task_label)
+            self._add_resubmission(name)
         revocation_handler = register(
             self._handlers.announce_revocation, ANNOUNCE_HANDLER, revoking.NOTICE_VERSION, PAYLOAD_VERSION
         )
@@ -118,11 +117,8 @@ class TaskRegistrar:
             raise SettingsError("Celery's tasks", f"cannot be used: {error}") from None
 
     def _add_queue(self, queue: str) -> None:
-        for name, function in {
-            OTHER_QUEUE_HANDLER: self._handlers.run,
-            LARGE_HANDLER: bodies.wrap_task_handler(self._handlers.run),
-        }.items():
-            self._add_handler(function, name, version_for_queue(queue), queue)
+        self._add_task_handler(OTHER_QUEUE_HANDLER, version_for_queue(queue), queue)
+        self._add_handler(bodies.wrap_task_handler(self._handlers.run), LARGE_HANDLER, version_for_queue(queue), queue)
         self._add_announcement_handlers(self._handlers.announce, version_for_queue(queue), queue)
         if self._has_backend:
             self._add_announcement_handlers(self._handlers.announce, backend_version_of(queue), queue)
@@ -140,31 +136,35 @@ class TaskRegistrar:
         self._app.add_handler(handler, queue)
         self._app.for_each_key(lambda key_id: self._app.add_handler(handler_for_key(handler, key_id), queue))
 
+    def _add_task_handler(self, name: str, version: str, queue: str) -> None:
+        self._add_handler(self._handlers.run, name, version, queue)
+        in_replay = register(self._handlers.repeat, name, version, PAYLOAD_VERSION)
+        self._app.add_replay_handler(in_replay)
+        self._app.for_each_key(lambda key_id: self._app.add_replay_handler(handler_for_key(in_replay, key_id)))
+
+    def _add_resubmission(self, name: str) -> None:
+        for tag in hand_backs.CELERY_BODIES:
+            self._app.add_resubmission(name, tag, UserFunction(self._handlers.resubmit))
+
     def _add_task(self, task: Any) -> None:
         failures.register_task_code(task)
         awaiting.prepare_task(task)
+        exactly_once.prepare_task(task)
+        self._app.has_exactly_once |= is_exactly_once(task)
         name = name_of(task.name)  # Orbit allows fewer characters in a name than Celery
         queue = routed_queue_of(self._celery, task.name)
-        self._add_handler(self._handlers.run, name, "v1", queue)
+        self._add_task_handler(name, "v1", queue)
+        self._add_resubmission(name)
         # Celery's start-up banner leaves built-in tasks out in the same way.
         if not task.name.startswith("celery."):
             self._app.note_task(task.name, queue)
         self._app.on(name, state=_FAILURE_STATES)(partial(self._on_failure_event, task))
         if self._has_backend:  # for a success that an operator has declared, this replaces the usual result function
             self._app.add_resolution(name, UserFunction(partial(self._on_resolved_as_success, task)))
-        # The App finds a body by the handler's name and by a tag that the worker has put into the result, such as
-        # "celery-encrypted". So register it for each tag, and for each handler under which the message can arrive.
-        for tag in hand_backs.CELERY_BODIES if is_exactly_once(task) else ():
-            for shared_handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
-                self._app.add_body(shared_handler, tag, UserFunction(self._dispatch_by_task_label, is_task=True))
-            for handler_name in (name, *MAP_TASKS):
-                self._app.add_body(handler_name, tag, UserFunction(self._handlers.run_body, is_task=True))
 
     def _attach_result_function(self, task: Any, is_for_success: bool, function: Any) -> None:
         if not is_for_success:
             self._failure_functions.on(name_of(task.name))(function)
-        elif is_exactly_once(task):
-            raise TypeError(f"{task.name}: {exactly_once.NO_ON_SUCCESS_MESSAGE}")
         else:
             self._app.on(name_of(task.name), state="SUCCEEDED")(with_decoded_result(function, task.run))
             self._handlers.keeps_value.add(task.name)

@@ -16,7 +16,7 @@ from receiver.core.command.orbit_access import LONG_RUNNING_COMMANDS
 from receiver.core.command.run import exit_on_error, get_orbit_variables_or_exit, read_settings
 from receiver.core.settings import check_orbit_is_named
 
-_STORING_COMMANDS: Final = frozenset({"consume", "replay", "bind", "quarantine retry", "quarantine resubmit"})
+_STORING_COMMANDS: Final = frozenset({"consume", "replay", "bind", "quarantine retry"})
 """The commands that store results, and so need the user's handler."""
 _COMMAND_GROUPS: Final = frozenset({"outbox", "quarantine", "show"})
 """The subcommands of these groups have no --log-level, and log at the level WARNING."""

@@ -1,8 +1,7 @@
-"""`receiver quarantine retry` and `resubmit`: store refused events in this process, with the checks of a delivery."""
+"""`receiver quarantine retry`: store refused events in this process, with the checks of a delivery."""
 
 from __future__ import annotations
 
-import dataclasses
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from itertools import groupby
@@ -20,10 +19,9 @@ from orbit.terminal.printer import Printer
 from receiver.cli.commands.quarantine import ids_in_state, require_ids_or_option, unknown_delivery_message
 from receiver.core.command.inspection import (
     find_orbit_discards,
-    open_tables,
     try_orbit_request,
 )
-from receiver.core.command.run import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_USAGE, fail, print_stderr, with_settings
+from receiver.core.command.run import EXIT_FAILURE, EXIT_INTERRUPTED, print_stderr, with_settings
 from receiver.core.fatal_errors import explain_error
 from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, ProbablyHandled, Undecided
 from receiver.core.inbox.queue import InboxQueue
@@ -45,7 +43,7 @@ from receiver.core.setup.startup import check_at_start
 from receiver.core.setup.tables import ALL_TABLES, check_tables
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+    from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 
     from receiver.core.quarantine.retry import Retried
     from receiver.core.settings import ConsumeSettings
@@ -76,36 +74,6 @@ async def retry(
     )
 
 
-@with_settings(load_consume_settings)
-async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
-    """Store the chosen events of `exactly_once` tasks, and submit an ordinary task instead of running each function.
-
-    The function of such a task runs in the transaction that stores its result. If a deploy has removed the option
-    meanwhile, the result is refused, and the work is still to be done.
-    """
-    from receiver.app.definition import App
-    from receiver.exactly_once import resubmission
-
-    require_ids_or_option(delivery_ids, everything, "--all")
-    if not isinstance(app := settings.handler, App):
-        fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", EXIT_USAGE)
-    if everything:
-        async with open_tables(settings) as (_, quarantine):
-            delivery_ids = await resubmission.find_ready_deliveries(app, quarantine)
-        if not delivery_ids:
-            print_stderr("no result waits for a task that has lost exactly_once; remove the option first")
-            return
-    resubmitting = dataclasses.replace(settings, handler=resubmission.make_handler(app))
-    await _store_events(
-        resubmitting,
-        delivery_ids,
-        are_named=not everything,
-        include_discarded=False,
-        as_json=as_json,
-        is_intended=resubmission.is_refusal,
-    )
-
-
 async def _store_events(
     settings: ConsumeSettings,
     delivery_ids: Sequence[str],
@@ -113,14 +81,11 @@ async def _store_events(
     are_named: bool,
     include_discarded: bool,
     as_json: bool,
-    is_intended: Callable[[HandlerFailed], bool] = lambda _: False,
 ) -> None:
     """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored.
 
     Only if the operator has named them (`are_named`) are events stored that the handler has probably had, or whose key
     a new task has reused.
-
-    A failure `is_intended` if the handler has refused a result on purpose. That is no bug to repair.
     """
     configure_logging("ERROR")
     printer = Printer(as_json, one_by_one=True)
@@ -139,7 +104,7 @@ async def _store_events(
                 async for end in ends:
                     if isinstance(end.verdict, Applied):
                         stored_ids.add(end.delivery_id)
-                    outcome = await _conclude(quarantine, end, is_intended)
+                    outcome = await _conclude(quarantine, end)
                     show({"delivery_id": end.delivery_id, **outcome, "key": end.key})
 
     async with _open_writer(settings) as writer:
@@ -280,9 +245,7 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
         return None
 
 
-async def _conclude(
-    quarantine: Quarantine, end: Retried, is_intended: Callable[[HandlerFailed], bool]
-) -> dict[str, str]:
+async def _conclude(quarantine: Quarantine, end: Retried) -> dict[str, str]:
     """Record a handler's new failure. Return the outcome, with a reason if the event is not stored."""
     delivery_id, verdict, _ = end
     if isinstance(verdict, Applied):
@@ -296,7 +259,7 @@ async def _conclude(
     if isinstance(verdict, ProbablyHandled):
         return {"outcome": "skipped", "reason": _PROBABLY_HANDLED}
     reason = explain_refusal(verdict if isinstance(verdict, EventRefused) else verdict.failure)
-    if isinstance(verdict, HandlerFailed) and not is_intended(verdict):
+    if isinstance(verdict, HandlerFailed):
         reason += "; repair the function"
         try:
             await record_failure(quarantine, delivery_id, verdict)

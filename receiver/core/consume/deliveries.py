@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import aclosing
-from functools import cache
 from typing import TYPE_CHECKING
 
 from orbit import tracing
@@ -27,7 +26,7 @@ from receiver.core.inbox.outcome import (
 from receiver.core.records.schema import receiver_inbox
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from orbit.sdk import Delivery, InvalidDelivery
     from orbit.sdk.events.handling import End
@@ -35,16 +34,6 @@ if TYPE_CHECKING:
     from receiver.core.inbox.queue import InboxQueue
     from receiver.core.observe.tally import Tally
     from receiver.core.quarantine.keeper import KeepRefusedEvent
-
-
-class RetryRules:
-    """The hook for functions that decide about their own retries. Each batch of deliveries has its own instance."""
-
-    async def release_for(self, deliveries: Sequence[Delivery], decision: Release | Pause) -> Exception | None:
-        """Return how to release deliveries whose events were not stored, or None for the inbox's own rules."""
-
-    async def finish(self) -> None:
-        """Do what is only possible after the batch's deliveries were released."""
 
 
 class DeliveryHandler:
@@ -56,12 +45,10 @@ class DeliveryHandler:
         tally: Tally,
         keep: KeepRefusedEvent,
         *,
-        retry_rules: Callable[[], RetryRules],
         name: str,
         subscription_id: str,
     ) -> None:
         self._queue = queue
-        self._retry_rules = retry_rules
         self._tally = tally
         self._reporter = FailureReporter(queue.health, tally, keep)
         self._name = name
@@ -92,7 +79,6 @@ class DeliveryHandler:
             )
             for position, delivery in enumerate(deliveries)
         }
-        retry_rules = cache(self._retry_rules)  # made late, because a handler can import its App when it is called
         try:
             async with aclosing(self._queue.put(list(undecided.values()))) as decisions:
                 async for decision, entries in decisions:
@@ -104,13 +90,10 @@ class DeliveryHandler:
                     if isinstance(decision, Acknowledge):
                         report_stored(self._tally, decision, entries, started_at)
                         end(decided, None)
-                    elif (release := await retry_rules().release_for(decided, decision)) is not None:
-                        end(decided, release)
                     else:
                         none_applied = self._tally.last_applied_at == last_applied_at
                         self._reporter.report_failures(decided, entries, decision, none_applied=none_applied)
                         end(decided, _exception_for_sdk(decision))
-            await retry_rules().finish()
         except asyncio.CancelledError as error:
             for position, entry in undecided.items():
                 self._reporter.report_cancelled(entry)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.sdk import EventConsumer, OrbitClient
@@ -21,11 +20,9 @@ from receiver.core.quarantine.keeper import QuarantineWriter
 from receiver.core.quarantine.rows import Quarantine
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator
 
-    from receiver.core.consume.deliveries import RetryRules
     from receiver.core.handler.transaction import OnResult
-    from receiver.core.inbox.queue import Observer
     from receiver.core.settings import ConsumeSettings
 
 MAX_IN_FLIGHT_UNBATCHED: Final = 256
@@ -55,8 +52,6 @@ async def open_event_path(
     database: Database,
     *,
     draining: asyncio.Event,
-    observer: Observer | None,
-    retry_rules: Callable[[Quarantine], RetryRules],
 ) -> AsyncIterator[EventPath]:
     """Let an EventConsumer feed a Store. What the store refuses goes to the quarantine."""
     store = Store(database.lanes, **database.admission.for_store)
@@ -64,12 +59,11 @@ async def open_event_path(
     quarantine_writer = QuarantineWriter(Quarantine(database.quarantine_lane, **settings.scope))
     queue = InboxQueue(
         store,
-        concurrent_transactions(settings),
+        settings.transactions,
         spare_transactions=settings.spare_transactions,
         batch_size=settings.batch_size,
         draining=draining,
         find_discarded=None if settings.inbox_only else quarantine.discarded_among,
-        observer=observer,
     )
     tally = Tally()
     standby = Standby(tally, store.has_stored_within)
@@ -77,7 +71,6 @@ async def open_event_path(
         queue,
         tally,
         (lambda *_: None) if settings.inbox_only else quarantine_writer.keep,
-        retry_rules=partial(retry_rules, quarantine),
         name=settings.consumer_name,
         subscription_id=settings.subscription_id,
     )
@@ -94,11 +87,6 @@ async def open_event_path(
     )
     async with queue, quarantine_writer.running():
         yield EventPath(consumer, queue, store, quarantine, quarantine_writer, tally, standby)
-
-
-def concurrent_transactions(settings: ConsumeSettings) -> int:
-    """Return how many transactions may store events at once."""
-    return min(settings.transactions, settings.max_concurrent_calls or settings.transactions)
 
 
 def _max_in_flight(handler: OnResult | None) -> int:

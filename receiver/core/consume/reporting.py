@@ -6,11 +6,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted
 from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, TASK_LABEL
-from orbit.protocol.marker import awaits_body
 from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.core.handler.hand_backs import USE_ONCE_ADVICE
 from receiver.core.inbox.cause import KEY_MISSING, RESTORE_KEY_ADVICE, WATCHDOG_ADVICE
 from receiver.core.inbox.decision import CONNECTION_TRIES, Acknowledge, Pause, QueueTimeout, Release
 from receiver.core.inbox.entry import Entry
@@ -113,8 +111,6 @@ class FailureReporter:
         fields = _error_log_fields(error) | self._exception_fields(error) | _event_log_fields(entry)
         if isinstance(error, HandlerFailed):
             fields["delivery_id"] = delivery_id  # the advice needs it
-        if _is_slow_body(entry, error):
-            fields["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE_ADVICE}"
         # `Kind.RETRY` is a conflict with another transaction, which has nothing to do with an outage.
         is_due_to_outage = self._health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
         # An event is postponed if it was not its fault that it could not be stored in time, so it keeps its attempt.
@@ -174,12 +170,6 @@ def _keeps_being_cut_off(entry: Entry, decision: Release | Pause) -> bool:
     """Whether the event was given up after several lost connections. In a drain, a single one is enough for that."""
     is_lost = isinstance(decision.error, DatabaseError) and decision.error.kind is Kind.RECONNECT
     return is_lost and decision.outcome is Outcome.UNAVAILABLE and entry.tries >= CONNECTION_TRIES
-
-
-def _is_slow_body(entry: Entry, error: Exception) -> bool:
-    """Whether the event's transaction has timed out while it ran the body of an `exactly_once` task."""
-    has_timed_out = isinstance(error, HandlerFailed) and error.exception == TimeoutError.__name__
-    return has_timed_out and awaits_body(entry.event.task_id, entry.event.result)
 
 
 def _error_log_fields(error: Exception) -> dict[str, Any]:

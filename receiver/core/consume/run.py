@@ -17,11 +17,8 @@ from orbit.runtime.monitor import monitoring
 from orbit.runtime.retry import retry
 from orbit.sdk import EventConsumer, OrbitClient, OrbitError
 from orbit.sdk.usercode.functions import called
-from receiver import features
 from receiver.core.consume.database import Database, open_database
-from receiver.core.consume.deliveries import RetryRules
-from receiver.core.consume.path import concurrent_transactions, open_event_path
-from receiver.core.consume.reporting import ExceptionFields
+from receiver.core.consume.path import open_event_path
 from receiver.core.consume.services import Services
 from receiver.core.consume.subscription import SubscriptionRefused as SubscriptionRefused  # noqa: PLC0414 - exported
 from receiver.core.consume.subscription import find_subscription, retry_while_unavailable
@@ -50,9 +47,6 @@ if TYPE_CHECKING:
     from orbit.sdk import ConsumerCounts
     from receiver.core.config.retention import Retention
     from receiver.core.handler.transaction import OnResult
-    from receiver.core.inbox.queue import Observer
-    from receiver.core.quarantine.rows import Quarantine
-    from receiver.core.restore.fence import Fence
     from receiver.core.settings import ConsumeSettings
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
@@ -100,14 +94,7 @@ async def consume(
         HangWatch(shutdown.drain).watching() as hangs,
         client,
         open_database(settings) as database,
-        open_event_path(
-            settings,
-            client,
-            database,
-            draining=shutdown.drain,
-            observer=_queue_observer(settings),
-            retry_rules=partial(_retry_rules, client, database.fence, ExceptionFields()),
-        ) as path,
+        open_event_path(settings, client, database, draining=shutdown.drain) as path,
         aclosing(
             Services(settings, client, database, path, shutdown.drain, hangs=hangs, has_metrics=http is not None)
         ) as services,
@@ -141,17 +128,6 @@ async def consume(
 
 def _log_wait(reason: str) -> None:
     _log.warning("waiting to start", service="database", reason=reason)
-
-
-def _queue_observer(settings: ConsumeSettings) -> Observer | None:
-    transactions = concurrent_transactions(settings)
-    observers = (feature.queue_observer(settings.handler, transactions) for feature in features.in_use())
-    return next((observer for observer in observers if observer is not None), None)
-
-
-def _retry_rules(client: OrbitClient, fence: Fence, fields: ExceptionFields, quarantine: Quarantine) -> RetryRules:
-    rules = (feature.retry_rules(client, quarantine, fence, fields) for feature in features.in_use())
-    return next(filter(None, rules), RetryRules())
 
 
 def _name_in_log(handler: OnResult | None) -> str:

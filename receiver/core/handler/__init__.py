@@ -6,7 +6,7 @@ events in one call. An event's *type* is the name of its task, which is in the f
 
 call               loads the handler, makes one call in an asyncio task, and turns its errors into HandlerFailed
 router             a handler that has a function for each type of task
-hand_backs         reads the result with which an `exactly_once` task asks for its body
+hand_backs         reads the results that earlier releases have stored for `exactly_once` tasks
 function           checks that a function can be a handler, and whether it is async
 running            runs the function on the event loop or in a thread
 current            the context variable with the running call, and the hooks for Django

@@ -36,7 +36,7 @@ class Autoflush:
         if not self._dbapi.on_loop:
             with self._threads:
                 autoflush(sessions)
-        elif any(map(_has_changes, sessions)) and self._flushing_task is not asyncio.current_task():
+        elif any(map(has_changes, sessions)) and self._flushing_task is not asyncio.current_task():
             await_only(self._tasks.acquire())
             self._flushing_task = asyncio.current_task()
             try:
@@ -57,7 +57,7 @@ class Autoflush:
             QUEUED_FLUSH.reset(token)
 
 
-def _has_changes(session: Session) -> bool:
+def has_changes(session: Session) -> bool:
     return bool(session.new or session.dirty or session.deleted)
 
 

@@ -3,8 +3,9 @@
 `watch` must know to which call a statement belongs, but threads and pools do not inherit context variables. So this
 module patches both, to set `BACKGROUND_WORK`.
 
-Only that one variable is passed on. With the whole context, a thread would also get the Django connection that uses the
-event's transaction, and the application's own variables, and so behave differently than it does outside of a handler.
+Only that variable, or `STATEMENT_CHECK`, is passed on. With the whole context, a thread would also get the Django
+connection that uses the event's transaction, and the application's own variables, and so behave differently than it
+does outside of a handler.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from threading import Thread
 from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final
@@ -30,6 +31,8 @@ BACKGROUND_WORK: Final[ContextVar[BackgroundWork | None]] = ContextVar("receiver
 """A thread-local value would be wrong, because a worker thread of anyio that a handler has started later serves others.
 That thread runs each job in its caller's context, so those jobs do not see this variable.
 """
+STATEMENT_CHECK: Final[ContextVar[Callable[[Any, Any, str], None] | None]] = ContextVar("receiver_check", default=None)
+"""See `watch.checking_statements`. Like `BACKGROUND_WORK`, it is passed on to threads."""
 
 
 class BackgroundWork:
@@ -42,12 +45,23 @@ class BackgroundWork:
         self.call = call
         self.lines = stack_lines(sys._getframe())  # noqa: SLF001 - documented
 
-    def run(self, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-        token = BACKGROUND_WORK.set(self)
-        try:
-            return function(*arguments, **options)
-        finally:
-            BACKGROUND_WORK.reset(token)
+
+def _run_with(
+    variable: ContextVar[Any], value: object, function: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    token = variable.set(value)
+    try:
+        return function(*args, **kwargs)
+    finally:
+        variable.reset(token)
+
+
+def _marked_runner() -> Callable[..., Any] | None:
+    """Return a function that calls its argument as work of the running code, or None if nobody watches that code."""
+    if (call := active_call()) is not None:
+        return partial(_run_with, BACKGROUND_WORK, BackgroundWork(call))
+    check = STATEMENT_CHECK.get()
+    return None if check is None else partial(_run_with, STATEMENT_CHECK, check)
 
 
 def stack_lines(innermost: FrameType | None) -> list[str]:
@@ -71,19 +85,19 @@ def install_thread_hooks() -> None:
     @wraps(submit)
     def submit_marked(pool: ThreadPoolExecutor, /, *arguments: Any, **options: Any) -> Any:
         # Python 3.14 has a subclass that pickles its jobs for other interpreters.
-        if (call := active_call()) is not None and type(pool).__module__ != "concurrent.futures.interpreter":
-            arguments = (BackgroundWork(call).run, *arguments)
+        if (run := _marked_runner()) is not None and type(pool).__module__ != "concurrent.futures.interpreter":
+            arguments = (run, *arguments)
         return submit(pool, *arguments, **options)
 
     @wraps(start)
     def start_marked(self: Thread) -> None:
         # The receiver's own threads for handlers (THREAD_NAME) already get the call's context. A thread with an `ident`
         # was started before, and `start` is about to refuse it.
-        if (call := active_call()) is not None and self.name != THREAD_NAME and self.ident is None:
+        if (run := _marked_runner()) is not None and self.name != THREAD_NAME and self.ident is None:
             # A pool's thread is not marked, because it later runs the jobs of other callers too.
             target = getattr(self, "_target", None)
             if getattr(target, "__module__", None) != ThreadPoolExecutor.__module__:
-                _mark_thread(self, BackgroundWork(call))
+                _mark_thread(self, run)
         start(self)
 
     ThreadPoolExecutor.submit = submit_marked  # type: ignore[method-assign,assignment]
@@ -98,7 +112,7 @@ def active_call() -> CallScope | None:
     return None if call is None or call.dbapi.ended else call
 
 
-def _mark_thread(thread: Thread, work: BackgroundWork) -> None:
+def _mark_thread(thread: Thread, runner: Callable[..., Any]) -> None:
     run, members = thread.run, vars(thread)
     # Other code may have replaced `run` on this instance too. That replacement is put back when the thread starts.
     instance_override = {"run": run} if "run" in members else {}
@@ -106,6 +120,6 @@ def _mark_thread(thread: Thread, work: BackgroundWork) -> None:
     def run_marked(*_: object) -> None:  # Sentry wraps `run`, and passes the thread as an argument
         del members["run"]  # this breaks the reference cycle between the thread and this function
         members.update(instance_override)
-        work.run(run)
+        runner(run)
 
     members["run"] = run_marked

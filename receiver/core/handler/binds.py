@@ -15,7 +15,7 @@ from sqlalchemy import Connection, Engine, TableClause
 from sqlalchemy.exc import DBAPIError, UnboundExecutionError
 
 if TYPE_CHECKING:
-    from orbit.mysql.connection.application import Application
+    from orbit.mysql.connection.application import Application, Server
 
 _SAMPLE_WRITE: Final = TableClause("receiver_receipts").update()
 """It is never executed. The `RoutingSession` of SQLAlchemy's documentation would send an INSERT to a replica."""
@@ -42,7 +42,7 @@ class Destination(NamedTuple):
 
 class _Answer(NamedTuple):
     destination: Destination
-    compared_with: Application
+    compared_with: Application | Server
     asked_at: float
 
 
@@ -80,7 +80,7 @@ def declared_binds(session: Any) -> Mapping[object, Engine | Connection]:
     return binds
 
 
-def known_destination(engine: Engine, ours: Application) -> Destination | None:
+def known_destination(engine: Engine, ours: Application | Server) -> Destination | None:
     """Return what `destination_of` would, if that needs no connection."""
     if engine.dialect.name != "mysql":
         return Destination(is_our_server=False, has_our_name=False, has_autocommit=False)
@@ -91,12 +91,12 @@ def known_destination(engine: Engine, ours: Application) -> Destination | None:
     return None if has_expired else answer.destination
 
 
-def destination_of(engine: Engine, ours: Application) -> Destination:
+def destination_of(engine: Engine, ours: Application | Server) -> Destination:
     """Return the known destination, or else `ask_destination`."""
     return known_destination(engine, ours) or ask_destination(engine, ours)
 
 
-def ask_destination(engine: Engine, ours: Application) -> Destination:
+def ask_destination(engine: Engine, ours: Application | Server) -> Destination:
     """Ask a connection of the engine, because one server can have several addresses. Raises SQLAlchemy's errors.
 
     This blocks, or needs a greenlet if the engine is async. The answer is kept.
@@ -121,7 +121,7 @@ def ask_destination(engine: Engine, ours: Application) -> Destination:
     return destination
 
 
-def _ask(connection: Connection, ours: Application) -> Destination:
+def _ask(connection: Connection, ours: Application | Server) -> Destination:
     from orbit.mysql.connection.session import SERVER_ID  # a process that only sends tasks needs no driver of ours
 
     # A bare cursor, because neither the application's listeners nor `watch` should take this for a read.

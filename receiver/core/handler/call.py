@@ -197,7 +197,7 @@ class Handler:
         lasting_writes = await self._lasting_write_check(transaction)
         moved: dict[UserFunction, Exception | None] = {}
         while True:
-            turn = Turn(pipeline, self._habits, events, is_exempt=function.is_task)
+            turn = Turn(pipeline, self._habits, events)
             if turn.begin():
                 await pipeline.flush()
             call = await begin_call(pipeline, turn, owner, self._mistakes)

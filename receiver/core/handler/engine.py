@@ -63,14 +63,14 @@ def create_joined_connection(engine: AsyncEngine, replaced: Engine, dbapi: Joine
     """Create the connection that a joined session gets instead of one from the engine `replaced`."""
     made_from, stand_in = _stand_ins.get(replaced, (None, None))
     if stand_in is None or made_from is not engine:
-        stand_in = _with_options_of(replaced, engine.sync_engine)
+        stand_in = with_options_of(replaced, engine.sync_engine)
         _stand_ins[replaced] = engine, stand_in
     connection = _JoinedConnection(stand_in, dbapi)
     connection.joined = dbapi
     return connection
 
 
-def _with_options_of(replaced: Engine, ours: Engine) -> Engine:
+def with_options_of(replaced: Engine, ours: Engine) -> Engine:
     """Copy our engine, with those options of another that decide which rows and values a statement has."""
     dialect: Any = copy.copy(ours.dialect)
     vars(dialect).pop("_type_memos", None)  # it has the converters that were made with our JSON functions

@@ -46,13 +46,9 @@ def is_async(function: Callable[..., Any]) -> bool:
 
 
 class UserFunction:
-    """A user's function (`target`) and how to call it. With `batch`, it takes a list of events instead of one.
+    """A user's function (`target`) and how to call it. With `batch`, it takes a list of events instead of one."""
 
-    One that `is_task` is the body of an `exactly_once` task. It runs beside others like any task, and takes no turn.
-    """
-
-    def __init__(self, function: Callable[..., Any], *, batch: bool = False, is_task: bool = False) -> None:
-        self.is_task = is_task
+    def __init__(self, function: Callable[..., Any], *, batch: bool = False) -> None:
         self.target = function
         self.is_async = is_async(function)
         self.batch = batch

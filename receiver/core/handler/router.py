@@ -97,8 +97,7 @@ class Router:
         call = call_of(transaction)
         self.discover()
         if (function := route(self, event)) is not None:
-            with call.turn.exempt_if(is_exempt=function.is_task):
-                await run(function, call, [self._prepare_event(event)])
+            await run(function, call, [self._prepare_event(event)])
         self._schedule_follow_ups(call.dbapi.transaction, event)
 
     def _prepare_event(self, event: Event) -> Event:
@@ -121,8 +120,8 @@ class Router:
     def _ignores(self, event: Event) -> bool:
         """Whether `ignore` was called with the name of the event's type. Ignoring "*" does not count.
 
-        If this process lacks the body of an `exactly_once` task, its event may only be stored without running the body
-        if the user has asked for that by name.
+        A hand-back's task has yet to run, so its event may only be stored without a call if the user has asked for that
+        by name.
         """
         return self._routes.get(event.handler or "", {}).get(event.state, False) is None
 

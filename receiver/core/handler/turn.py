@@ -23,7 +23,6 @@ leave traces that no rollback undoes.
 
 from __future__ import annotations
 
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 from orbit.mysql.errors import Kind, StatementFailed
@@ -34,7 +33,7 @@ from receiver.core.inbox.habit import Habit
 from receiver.core.records.locks import TurnMode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
@@ -58,15 +57,13 @@ class _Pipeline(Protocol):
 class Turn:
     """Follows one call, and sets the pipeline's `turn_mode`. Its methods raise StatementFailed to regroup.
 
-    A call that `is_exempt` takes no turn. That is for the body of a task, which runs beside others like any task.
     `has_begun` is true once the call has done anything but name locks.
     """
 
-    def __init__(self, pipeline: _Pipeline, habits: Habits, events: Sequence[Event], *, is_exempt: bool) -> None:
+    def __init__(self, pipeline: _Pipeline, habits: Habits, events: Sequence[Event]) -> None:
         self._pipeline = pipeline
         self._habits = habits
         self._cases = set(map(case_of, events))
-        self._is_exempt = is_exempt
         self._is_named = self._has_read = self._has_matched_nothing = self._has_left_batch = self.has_begun = False
         self._written: dict[str, Action] = {}
         self._unexplained = ""
@@ -100,7 +97,7 @@ class Turn:
         """Note a read that is not sent in our transaction. Return whether it must wait for the turn."""
         self._note_read(_READS_ELSEWHERE)
         self.has_begun = True
-        if self._is_exempt or self._pipeline.has_turn:
+        if self._pipeline.has_turn:
             return False
         if not can_wait:
             self._habits.note_need(self._cases, Habit.ALONE_FROM_START)
@@ -143,17 +140,8 @@ class Turn:
             self._unexplained = ""
             self._habits.explain(self._cases, reason, find_line)
 
-    @contextmanager
-    def exempt_if(self, *, is_exempt: bool) -> Iterator[None]:
-        was_exempt = self._is_exempt
-        self._is_exempt |= is_exempt
-        try:
-            yield
-        finally:
-            self._is_exempt = was_exempt
-
     def _note_read(self, reason: str) -> None:
-        if not (self._is_named or self._is_exempt):
+        if not self._is_named:
             if not self._has_read:
                 self._has_read, self._unexplained = True, reason
                 self._habits.note_need(self._cases, Habit.ALONE)
@@ -162,7 +150,7 @@ class Turn:
         self.leave_batch()
 
     def _ask_for_turn(self) -> None:
-        if self._is_exempt or self._pipeline.turn_mode is not None:
+        if self._pipeline.turn_mode is not None:
             return
         habits = map(self._habits.of, self._cases)
         only_writes = all(habit in {Habit.SHARES, Habit.OWN_TRANSACTION} for habit in habits)

@@ -142,11 +142,6 @@ class OwnSessions:
         for session in sessions:
             self._open.pop(session, None)
 
-    def on_return(self, line: str | None) -> None:
-        for session in list(self._open):
-            if session not in self._in_background:
-                self._examine_open_session(session, line or find_user_line(self._call))
-
     async def check(self, function: UserFunction) -> None:
         """Fail the event if a session has left wrong rows. Call this when the function has returned. Safe to cancel."""
         call = self._call
@@ -236,12 +231,6 @@ def _needs_event_loop(session: Session, changes: list[InstanceState[Any]]) -> bo
 def _current() -> OwnSessions | None:
     call = active_call()
     return None if call is None else call.context.get(_OWN_SESSIONS)
-
-
-def note_return(line: str | None) -> None:
-    """Count the changes that are unwritten now, even if a later clean-up discards them. This can block."""
-    if sessions := _current():
-        sessions.on_return(line)
 
 
 @cache

@@ -1,12 +1,9 @@
-"""Converts the parameters of a handler's SQL. No I/O.
-
-Only `GuardedConnection` can write an `ExpandedList`, so any other connection needs `expand_lists`.
-"""
+"""Converts the parameters of a handler's SQL. No I/O."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set, ValuesView
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set, ValuesView
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache
@@ -23,7 +20,6 @@ if TYPE_CHECKING:
 
 EMPTY_LIST_SQL: Final = "SELECT NULL FROM DUAL WHERE FALSE"
 """Stands for an empty list, which MySQL's syntax lacks. With this subquery, IN is false and NOT IN is true."""
-_PLACEHOLDER: Final = re.compile(r"%%|%(?:\((?P<name>[^)]*)\))?s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,32 +65,6 @@ def _takes_list(statement: str | Executable, name: str) -> bool:
     if untyped and isinstance(statement, str) and re.search(rf"=\s*:{re.escape(name)}\b", statement):
         raise NotAllowed("a list is not one value: for a JSON column, pass JSON text, or use the column's table")
     return untyped
-
-
-def has_list(parameters: Mapping[str, object] | Sequence[object]) -> bool:
-    values = parameters.values() if isinstance(parameters, Mapping) else parameters
-    return any(isinstance(value, ExpandedList) for value in values)
-
-
-def expand_lists(statement: str, parameters: Any) -> tuple[str, Any]:
-    """Return a driver's statement and parameters, with a placeholder for each item of an `ExpandedList`."""
-    if not has_list(parameters):
-        return statement, parameters
-    positional = iter(parameters)
-    values: list[object] = []
-
-    def bind(value: object) -> str:
-        if isinstance(value, ExpandedList):
-            return ", ".join(map(bind, value.values)) or EMPTY_LIST_SQL
-        values.append(value)
-        return "%s"
-
-    def replace(match: re.Match[str]) -> str:
-        if match[0] == "%%":
-            return match[0]
-        return bind(parameters[match["name"]] if match["name"] else next(positional))
-
-    return _PLACEHOLDER.sub(replace, statement), tuple(values)
 
 
 @cache

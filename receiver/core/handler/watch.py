@@ -7,7 +7,7 @@ each statement. All hooks are installed once for the process, and do nothing for
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,15 +18,22 @@ from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
 from receiver.core.handler.after_import import call_after_import
 from receiver.core.handler.awaits import install_unawaited_hook
-from receiver.core.handler.background_work import BACKGROUND_WORK, active_call, install_thread_hooks, stack_lines
+from receiver.core.handler.background_work import (
+    BACKGROUND_WORK,
+    STATEMENT_CHECK,
+    active_call,
+    install_thread_hooks,
+    stack_lines,
+)
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.cursor import Cursor
 from receiver.core.handler.guard import NotAllowed, is_write
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE, JOIN, Mistake, MistakeKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
+    from orbit.mysql.connection.application import Application, Server
     from receiver.core.handler.function import UserFunction
     from receiver.core.handler.scope import CallScope
 
@@ -50,6 +57,20 @@ def install_hooks() -> None:
         _install_import_hook()
 
 
+@contextmanager
+def checking_statements(check: Callable[[Any, Any, str], None]) -> Iterator[None]:
+    """Outside of a handler, call `check` before each statement that a block or its threads send to any MySQL.
+
+    It gets SQLAlchemy's or Django's connection, the cursor and the SQL.
+    """
+    install_hooks()
+    token = STATEMENT_CHECK.set(check)
+    try:
+        yield
+    finally:
+        STATEMENT_CHECK.reset(token)
+
+
 def report_late_write(call: CallScope, function: UserFunction) -> None:
     """Report a use of the transaction after the handler has returned. A failed call needs no such report."""
     if call.succeeded:
@@ -63,7 +84,10 @@ def _install_sqlalchemy_hook() -> None:
     def before(cursor: Any, statement: str, *rest: Any) -> None:
         # The three events have different arguments, but the last is always SQLAlchemy's execution context.
         if not isinstance(cursor, Cursor):
-            _before_outside_statement(cursor, statement, is_mysql=rest[-1].dialect.name == "mysql")
+            context = rest[-1]
+            _before_outside_statement(
+                context.root_connection, cursor, statement, is_mysql=context.dialect.name == "mysql"
+            )
 
     for name in ("do_execute", "do_execute_no_params", "do_executemany"):
         event.listen(Engine, name, before)
@@ -85,14 +109,16 @@ def _install_django_hook() -> None:
     @wraps(execute)
     def watched(self: Any, sql: object, *arguments: Any, **options: Any) -> Any:
         if not isinstance(getattr(self.cursor, "cursor", None), Cursor):
-            _before_outside_statement(self.cursor, sql, is_mysql=self.db.vendor == "mysql")
+            _before_outside_statement(self.db, self.cursor, sql, is_mysql=self.db.vendor == "mysql")
         return execute(self, sql, *arguments, **options)
 
     cursors._execute_with_wrappers = watched  # noqa: SLF001
 
 
-def _before_outside_statement(cursor: Any, sql: object, *, is_mysql: bool) -> None:
-    if is_mysql:
+def _before_outside_statement(sender: object, cursor: Any, sql: object, *, is_mysql: bool) -> None:
+    if is_mysql and (check := STATEMENT_CHECK.get()) is not None:
+        check(sender, cursor, str(sql))
+    elif is_mysql:
         _check_outside_write(cursor, str(sql))
     if (call := active_call()) is not None:
         # A thread that the handler has started must not wait for the event loop, which may be waiting for that thread.
@@ -110,19 +136,7 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
         call = work.call
     if call is None:
         return
-    if call.mistakes.accept_outside_writes or not is_write(sql):
-        return
-    # A write to another server or database is allowed. One server can have several addresses, so ask the
-    # other connection for its server's id and its database.
-    server = database = None
-    with suppress(Exception):  # after an error, the server is not MySQL, or the statement itself will fail too
-        cursor.execute(SERVER_AND_DATABASE)
-        ((server, database),) = cursor.fetchall()
-    ours = call.dbapi.application
-    if server != ours.server_id:
-        return
-    uses_our_database = database == ours.database or f"{ours.database}." in sql.replace("`", "")
-    if not uses_our_database:
+    if call.mistakes.accept_outside_writes or not writes_to(call.dbapi.application, cursor, sql):
         return
     if work is None:
         if not call.succeeded:
@@ -137,6 +151,17 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
         if not call.dbapi.ended:
             raise refusal
     call.report(Mistake(MistakeKind.OUTSIDE_WRITE, find_user_line(call, work.lines)))
+
+
+def writes_to(ours: Application | Server, cursor: Any, sql: str) -> bool:
+    """Whether a statement for this cursor writes to our database. It asks, because a server has many addresses."""
+    if not is_write(sql):
+        return False
+    server = database = None
+    with suppress(Exception):  # after an error, the server is not MySQL, or the statement itself will fail too
+        cursor.execute(SERVER_AND_DATABASE)
+        ((server, database),) = cursor.fetchall()
+    return server == ours.server_id and (database == ours.database or f"{ours.database}." in sql.replace("`", ""))
 
 
 def find_user_line(call: CallScope, started_at: Sequence[str] = ()) -> str:

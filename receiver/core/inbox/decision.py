@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 from orbit.backoff import backoff
 from orbit.error_numbers import DEADLOCK, LOCK_NOWAIT, LOCK_WAIT_TIMEOUT
 from orbit.mysql.errors import BUDGET_SPENT, CommitUnconfirmed, Kind, NotCommitted, Stage, classify_application
-from receiver.core.inbox.attempts import Retrying
 from receiver.core.inbox.blameless import Blameless
 from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.core.inbox.store import STORE_TIMEOUT_S
@@ -68,10 +67,6 @@ class TryResult(NamedTuple):
     def is_batch_failure(self) -> bool:
         """Whether a batch has failed, and any one of its events may be the cause. The try then counts against none."""
         if self.batch_size == 1 or isinstance(self.verdict, CommitUnconfirmed):
-            return False
-        # By raising `Retrying`, the handler has asked to get this event again after a delay. Repeating the event alone
-        # to find the cause would call the handler before that delay is over.
-        if self.suspect == 1 and isinstance(self.verdict, HandlerFailed) and isinstance(self.verdict.error, Retrying):
             return False
         if not isinstance(self.verdict, NotCommitted):
             return True

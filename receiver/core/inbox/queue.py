@@ -23,7 +23,7 @@ import random
 from collections.abc import Callable
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit.error_numbers import DEADLOCK
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
@@ -74,19 +74,6 @@ _LOGGER: Final = "receiver.inbox.queue"  # users' filters know this name
 _log: Final = get_logger(_LOGGER)
 
 
-class Observer(Protocol):
-    """Follows how much work a queue has."""
-
-    def arrived(self, event: Event) -> None:
-        """Note an event that was added, unless it has a low priority."""
-
-    def called(self, event: Event, took_s: float) -> None:
-        """Note a call of the handler."""
-
-    def left(self, event: Event) -> None:
-        """Note that an event is decided, or that its caller is gone."""
-
-
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers keep to `capacity`. Use it with `async with`.
 
@@ -108,7 +95,6 @@ class InboxQueue:
         draining: asyncio.Event | None = None,
         find_discarded: FindDiscarded | None = None,
         in_order: bool = False,
-        observer: Observer | None = None,
         clock: LeaseClock = lease_clock,
         jitter: Callable[[], float] = random.random,
     ) -> None:
@@ -120,7 +106,6 @@ class InboxQueue:
         self._transactions = 1 if in_order else transactions
         self._spare_transactions = spare_transactions
         self._finishing: set[asyncio.Task[list[Verdict]]] = set()
-        self._observer = observer
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
@@ -202,8 +187,6 @@ class InboxQueue:
             entry.schedule(now)
             if entry.low_priority and entry.epoch:
                 self._low_priority.add(entry)
-            if self._observer is not None and not entry.low_priority:
-                self._observer.arrived(entry.event)
         self._waiting.add(entries)
         asyncio.get_running_loop().call_soon(self._start_transactions)
         try:
@@ -222,9 +205,6 @@ class InboxQueue:
         self._low_priority.difference_update(entries)
         if not self._low_priority:
             self._waiting.forget_retries()
-        if self._observer is not None:
-            for entry in entries:
-                self._observer.left(entry.event)
 
     async def apply(self, event: Event, *, deadline: float, is_requested: bool = False) -> Applied:
         """Store one event that is not leased from Orbit, such as one whose retry an operator has requested.
@@ -329,9 +309,6 @@ class InboxQueue:
             error = failure
         if calls is not None:
             self._sizer.update(calls, error)
-            if self._observer is not None:
-                for event, took_s in calls.durations:
-                    self._observer.called(event, took_s)
         if not isinstance(error, Blameless):
             self._note_speed(batch, calls, error, started_at)
         elif error.reason == NO_TURN and calls is not None and not calls.waits_first:

@@ -9,7 +9,6 @@ from orbit.mysql.explanations import meaning
 from orbit.page.problem import Problem
 from orbit.runtime import advice as runtime_advice
 from orbit.terminal.shell import option
-from receiver.core.handler.hand_backs import USE_ONCE_ADVICE
 from receiver.core.inbox.cause import CONNECTION_LOST, KEY_MISSING, RESTORE_KEY_ADVICE, WATCHDOG_ADVICE, read_cause
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.tally import FAILURE_THRESHOLD
@@ -23,13 +22,10 @@ if TYPE_CHECKING:
 
 _DATABASE_CAUSES: Final = (Outcome.UNAVAILABLE, Outcome.UNCONFIRMED, CONNECTION_LOST)
 """These causes are no refusals, so the quarantine has no row for them."""
-_SLOW_TASK_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
-"""How a delivery's cause begins if an `exactly_once` task is too slow.
-
-Such a task runs in the transaction that stores its result, which then ends with TimeoutError. Once the user removes the
-option, the results that still wait have no function any more, and fail with NoRoute.
-"""
-_SLOW_TASK_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE_ADVICE} instead."
+_HANDLER_ADVICE: Final = (
+    "Correct your data, or fix the function that handles the results. If you change code, restart the workers or"
+    " receivers."
+)
 _REFUSAL_ADVICE: Final = (
     "If they advise a discard or a retry, do that, because a redelivery is refused again. Otherwise, remove the cause."
 )
@@ -39,19 +35,11 @@ _WINDOW_FULL: Final = (
 )
 
 
-def _advise_on_handler(has_plain_handler: bool) -> str:
-    or_task = "" if has_plain_handler else ", or the task itself if it has exactly_once"
-    return (
-        f"Correct your data, or fix the function that handles the results{or_task}. If you change code, restart the"
-        " workers or receivers."
-    )
-
-
-def handler_problem(failure: str, has_plain_handler: bool) -> Problem:
+def handler_problem(failure: str) -> Problem:
     return Problem(
         source="receiver: handler",
         title=_HANDLER_KEEPS_FAILING,
-        advice=f"{as_sentence(failure)} {_advise_on_handler(has_plain_handler)} Until then Orbit keeps the events.",
+        advice=f"{as_sentence(failure)} {_HANDLER_ADVICE} Until then Orbit keeps the events.",
         section="ReceiverRefusesEvents",
         urgent=True,
         link="#refused",
@@ -81,14 +69,12 @@ def quarantine_problem(count: int, uncounted: str | None, *, restored: bool) -> 
     )
 
 
-def failed_results_problems(
-    backlog: Backlog, has_plain_handler: bool, *, handler_keeps_failing: bool
-) -> Iterator[Problem]:
+def failed_results_problems(backlog: Backlog, *, handler_keeps_failing: bool) -> Iterator[Problem]:
     """Yield a problem for each cause of which Orbit has results, and one for all causes that are being retried."""
     failed, being_retried = backlog.failed, backlog.causes_being_retried
     for cause, count in (failed.by_cause - failed.only_quarantined).most_common():
         if cause not in being_retried:
-            yield _cause_problem(backlog, cause, count, has_plain_handler, handler_keeps_failing=handler_keeps_failing)
+            yield _cause_problem(backlog, cause, count, handler_keeps_failing=handler_keeps_failing)
     if being_retried:
         yield _being_retried_problem(Counter({cause: failed.by_cause[cause] for cause in being_retried}))
     if failed.unfinished_discards:
@@ -128,9 +114,7 @@ def _permission_note() -> str:
     return "" if runtime_advice.embedded else ", with a credential with the permission events:manage"
 
 
-def _cause_problem(
-    backlog: Backlog, cause: str | None, count: int, has_plain_handler: bool, *, handler_keeps_failing: bool
-) -> Problem:
+def _cause_problem(backlog: Backlog, cause: str | None, count: int, *, handler_keeps_failing: bool) -> Problem:
     """Describe the failed deliveries of one cause. With None, they have expired without a report."""
     expired, results, permission = backlog.failed.expired[cause], _results(count), _permission_note()
     command = "receiver quarantine redeliver" + ("" if cause is None else f" {option('--cause', cause)}")
@@ -141,14 +125,14 @@ def _cause_problem(
         title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {lead_in}"
     else:
         title = f"{'At least ' if backlog.failed.uncounted else ''}{results} cannot be stored: {cause}"
-        advice = f"{_advise_on_cause(cause, has_plain_handler)} {lead_in}"
+        advice = f"{_advise_on_cause(cause)} {lead_in}"
         if handler_keeps_failing and is_handler_failure(cause):
             advice = f"{_HANDLER_KEEPS_FAILING}. {advice}"
     window_note = _WINDOW_FULL if expired and backlog.stopped else ""
     # The dashboard leaves out a problem with `tasks`, and lists those tasks with a retry button instead. So `tasks` is
     # only set if the advice asks for nothing more than that.
     is_refusal = cause not in {None, *_DATABASE_CAUSES}
-    needs_more_than_retry = bool(window_note) or not is_refusal or _may_be_slow_task(cause or "", has_plain_handler)
+    needs_more_than_retry = bool(window_note) or not is_refusal
     return Problem(
         source=_source_of(cause),
         title=title,
@@ -168,25 +152,19 @@ def _source_of(cause: str | None) -> str:
     return "handler" if is_handler_failure(cause) else "receiver"
 
 
-def _advise_on_cause(cause: str, has_plain_handler: bool) -> str:
+def _advise_on_cause(cause: str) -> str:
     """Say how to fix the cause of failed deliveries."""
     if cause == CONNECTION_LOST:
         return f"Their connection to MySQL keeps breaking; {WATCHDOG_ADVICE}."
     if cause in _DATABASE_CAUSES:
         return "The receiver's log has MySQL's error. Remove the cause."
-    general_fix = _advise_on_handler(has_plain_handler) if is_handler_failure(cause) else _REFUSAL_ADVICE
+    general_fix = _HANDLER_ADVICE if is_handler_failure(cause) else _REFUSAL_ADVICE
     fix = f"`receiver quarantine list` has the details. {general_fix}"
     if (errno := read_cause(cause).errno) and (explanation := meaning(errno)):
         fix = f"That error means that {explanation}. Fix the database, or fix your handler and restart the receiver."
     if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KEY_MISSING}"):
         fix = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
-    if _may_be_slow_task(cause, has_plain_handler):
-        fix += _SLOW_TASK_ADVICE
     return fix
-
-
-def _may_be_slow_task(cause: str, has_plain_handler: bool) -> bool:
-    return not has_plain_handler and cause.startswith(_SLOW_TASK_CAUSES)
 
 
 def is_handler_failure(cause: str | None) -> bool:

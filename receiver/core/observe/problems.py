@@ -69,7 +69,6 @@ def find_problems(
     paused: bool = False,
     rebuild: Problem | None = None,
     of_features: Iterable[Problem] = (),
-    has_plain_handler: bool = False,
 ) -> list[Problem]:
     """Return the problems, the urgent ones first. One cause gives one problem.
 
@@ -87,8 +86,6 @@ def find_problems(
     paused        whether a receiver waits for the end of a restore
     rebuild       the problem of a rebuild that has not finished, for which the receivers wait
     of_features   the problems that features have found
-
-    With `has_plain_handler`, the handler is known not to be an App, so the advice does not mention `exactly_once`.
     """
     problems = [_PAUSED] if paused else []
     if rebuild is not None:
@@ -104,7 +101,7 @@ def find_problems(
     # none during a restore: loading a dump drops tables, which makes the handler fail. We would advise a restart, and
     # that would end the pause before the restore is over.
     if handler_failure and not paused and not any(map(is_handler_failure, in_orbit)):
-        problems.append(handler_problem(handler_failure, has_plain_handler))
+        problems.append(handler_problem(handler_failure))
     # What Orbit still sends is reported below by its cause. `refused` counts the others. If Orbit or the quarantine was
     # not read, and the count is empty, the table's own count stands in.
     being_retried = set() if isinstance(backlog, Unanswered) else backlog.causes_being_retried
@@ -130,7 +127,7 @@ def find_problems(
             problems.append(_unknown_backlog_problem(backlog.reason))
     else:
         if not paused:
-            problems += failed_results_problems(backlog, has_plain_handler, handler_keeps_failing=bool(handler_failure))
+            problems += failed_results_problems(backlog, handler_keeps_failing=bool(handler_failure))
         # Old waiting deliveries are only reported if no problem above explains why results are not stored. The check
         # "worker" is about running tasks, so its failure does not. `stopped` does: Orbit then sends nothing at all.
         is_unready = any(text for name, text in checks.items() if name != "worker")

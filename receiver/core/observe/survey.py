@@ -122,7 +122,6 @@ class Symptoms(TypedDict):
     mistakes: list[RecordedMistake]
     paused: bool
     rebuild: Problem | None
-    has_plain_handler: bool
 
 
 async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: float) -> Symptoms:
@@ -131,7 +130,6 @@ async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: fl
         mistakes=[] if settings.inbox_only else await read_mistakes(lanes, settings),
         paused=not settings.inbox_only and bool(await is_paused(lanes, settings.scope)),
         rebuild=None if settings.inbox_only else await rebuild_problem(lanes, settings.scope),
-        has_plain_handler=settings.handler is not None and features.app_for(settings.handler) is None,
     )
 
 

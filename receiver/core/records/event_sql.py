@@ -124,8 +124,8 @@ DESCRIBE: Final = sql(
 )
 """Read what pruning must know of each event: its task, that task's idempotency key, its predecessor, and its size.
 
-A task can have a predecessor in two ways. After a retry, `retry_of` has the id of the earlier task. After `receiver
-quarantine resubmit`, which sends the work again under a new key, a label has the old key.
+A task can have a predecessor in two ways. After a retry, `retry_of` has the id of the earlier task. If the work of a
+hand-back was sent again under a new key, a label has the old key.
 """
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -22,8 +21,7 @@ async def discard_events(quarantine: Quarantine, *delivery_ids: str) -> None:
     if not delivery_ids:
         return
     fence = await Fence.joined(quarantine.lane, quarantine.scope)
-    async with AsyncExitStack() as stack:
-        for feature in features.installed():
-            await stack.enter_async_context(feature.discarding(quarantine, delivery_ids, fence))
-        mark = partial(quarantine.mark_discarded, delivery_ids=delivery_ids, require_fence=fence.require)
-        await quarantine.lane.run(mark, budget_s=CALL_S)
+    mark = partial(quarantine.mark_discarded, delivery_ids=delivery_ids, require_fence=fence.require)
+    await quarantine.lane.run(mark, budget_s=CALL_S)
+    for feature in features.installed():
+        await feature.after_discard(quarantine, delivery_ids)

@@ -24,7 +24,7 @@ from collections import defaultdict, deque
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import groupby, islice, zip_longest
+from itertools import groupby, islice, takewhile, zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
@@ -37,6 +37,7 @@ from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.protocol.http.replay import READ_MAX, ReplaySource
 from orbit.protocol.json.values import parse_time
+from orbit.protocol.receipts import claimed_in
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState
@@ -61,12 +62,13 @@ from receiver.core.restore.exemptions import read_exemptions
 from receiver.core.setup.lost_orders import FOR_OTHER_ARGUMENTS
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
     from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.http.replay import ReplayEntry, ReplayPage
     from orbit.sdk import OrbitClient
+    from receiver.core.feature import ReplayCheck
     from receiver.core.handler.mistakes import Mistakes
     from receiver.core.handler.scope import CallScope
     from receiver.core.handler.transaction import OnResult
@@ -203,7 +205,7 @@ class Replay:
         self._handler = handler
         self._client = client
         self._settings = settings
-        self._checks: list[Callable[[Sequence[Event]], Awaitable[int]]] = []
+        self._checks: list[ReplayCheck] = []
         self._subscription_id = settings.subscription_id
         self._queue = queue
         self._side_lanes = side_lanes
@@ -236,7 +238,9 @@ class Replay:
         """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
         held_before, self.counts.changed_tasks = self.counts.held_tasks, 0
         if not dry_run:
-            await self._prepare_checks(selection)
+            await self._prepare_checks()
+            # A receiver may store these results as soon as no others are missing, and that would hide their loss.
+            await self._check_undelivered(selection, is_their_turn=False)
         prefetched: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
 
         async def fetch() -> None:
@@ -266,6 +270,7 @@ class Replay:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
         if not dry_run:
+            await self._check_undelivered(selection, is_their_turn=True)
             await self._quarantine.erase_failures(with_discarded=True)
         for feature in () if dry_run else features.installed():
             held, changed = await feature.after_replay(self._client, self._side_lanes)
@@ -284,16 +289,18 @@ class Replay:
         if delivery_ids := [entry.delivery_id for entry in entries if entry.detail == FOR_OTHER_ARGUMENTS]:
             await self._quarantine.request_retry(delivery_ids)
 
-    async def _prepare_checks(self, selection: ReplaySelection) -> None:
-        """Get the features' checks, and apply them to the results that Orbit has yet to deliver.
-
-        `--missing` leaves those to the receivers, but a restore can have lost what their tasks have written.
-        """
+    async def _prepare_checks(self) -> None:
         self._checks = [
             check
             for feature in features.installed()
             if (check := await feature.replay_check(self._client, self._side_lanes, self._settings))
         ]
+
+    async def _check_undelivered(self, selection: ReplaySelection, *, is_their_turn: bool) -> None:
+        """Apply the features' checks to the results that Orbit has yet to deliver.
+
+        `--missing` leaves those to the receivers, but a restore can have lost what their tasks have written.
+        """
         if not self._checks or selection.source is not ReplaySource.ACKNOWLEDGED:
             return
         # While the receivers are stopped, a delivery only moves on to a later one of these states.
@@ -301,24 +308,25 @@ class Replay:
             list_page = partial(self._client.list_deliveries, self._subscription_id, state=state)
             page = await patiently(list_page, RETRY_FOR_S)
             while True:
-                await self._check_unread([delivery.event_id for delivery in page.deliveries])
+                event_ids = [delivery.event_id for delivery in page.deliveries]
+                await self._check_unread(event_ids, is_their_turn=is_their_turn)
                 if page.next is UNSET:
                     break
                 page = await patiently(partial(list_page, after=page.next), RETRY_FOR_S)
 
-    async def _check_unread(self, event_ids: list[str]) -> None:
+    async def _check_unread(self, event_ids: list[str], *, is_their_turn: bool) -> None:
         while event_ids:
             texts = await self._fetch_texts(event_ids)
             events = []
             for text in filter(None, texts):
                 with suppress(InvalidJSON, InvalidValue):  # its receiver refuses it
                     events.append(Event.parse(text.encode()))
-            await self._check(events)
+            await self._check(events, is_their_turn=is_their_turn)
             event_ids = event_ids[len(texts) :]
 
-    async def _check(self, events: Sequence[Event]) -> None:
+    async def _check(self, events: Sequence[Event], *, is_their_turn: bool = True) -> None:
         for check in self._checks:
-            self.counts.held_tasks += await check(events)
+            self.counts.held_tasks += await check(events, is_their_turn=is_their_turn)
 
     async def _find_missing(
         self, entries: list[ReplayEntry], source: ReplaySource, *, dry_run: bool
@@ -398,7 +406,11 @@ class Replay:
             await self._store_wave(wave)
 
     async def _size_of_next_wave(self, events: list[_ListedEvent]) -> int:
-        """A wave ends before a derived task whose row one of the wave's results may yet write or release."""
+        """A wave ends before a derived task whose row one of the wave's results may yet write or release.
+
+        It also ends before a task that has written rows itself, because a check may write those again.
+        """
+        events = [events[0], *takewhile(lambda listed: claimed_in(listed.event.text) is None, events[1:])]
         keys = (listed.event.key for listed in events)
         derived = ((position, key) for position, key in enumerate(keys) if position and key and is_derived(key))
         if not (ahead := dict(islice(derived, _LOOK_AHEAD))):

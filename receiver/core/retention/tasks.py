@@ -34,7 +34,7 @@ _event_decoder: Final = msgspec.json.Decoder(_EventFields)
 class EventInfo(NamedTuple):
     """What pruning knows about a stored event.
 
-    `resubmitted_key` is the key of an earlier task whose refused result an operator has resubmitted as this task.
+    `resubmitted_key` is the key of an earlier task whose hand-back was submitted again as this task.
     `size` counts all bytes that are deleted with the event: its own, those of its view, and those of its copies in the
     quarantine.
     """

@@ -28,6 +28,16 @@ INSERT: Final = (
     " AS new ON DUPLICATE KEY UPDATE revoked_at = new.revoked_at, terminate_signal = new.terminate_signal"
 )
 
+COMMITTED: Final = "committed"
+"""In place of a signal, this marks a row that only stops the workers of 0.14.0; see `receiver.exactly_once`."""
+MARK_COMMITTED: Final = (
+    "INSERT INTO receiver_revocations (kind, target, queue_id, terminate_signal, revoked_at)"
+    " VALUES (%(kind)s, UNHEX(%(target_hex)s), %(queue_id)s, %(terminate_signal)s,"
+    " UTC_TIMESTAMP(6) - INTERVAL %(reach_s)s SECOND) AS new ON DUPLICATE KEY UPDATE revoked_at ="
+    " IF(receiver_revocations.terminate_signal = new.terminate_signal, new.revoked_at, receiver_revocations.revoked_at)"
+)
+"""The row is backdated by `reach_s`, so that it covers no task that is sent later."""
+
 _MAX_TARGET_LENGTH: Final = 255
 
 
@@ -66,3 +76,7 @@ def insert_parameters(target: Target, queue_id: str, terminate_signal: str | Non
         "queue_id": queue_id,
         "terminate_signal": terminate_signal,
     }
+
+
+def committed_parameters(target: Target, queue_id: str, *, reach_s: float) -> dict[str, object]:
+    return {**insert_parameters(target, queue_id, COMMITTED), "reach_s": reach_s}

@@ -32,7 +32,7 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | waiting              | refused     | REFUSE_WAITING     | setup.senders            | `bind --take-outbox`          |
 | waiting              | waiting     | MARK_FAILED        | claims.record_outcomes   | any other failure             |
 | waiting, submitted   | submitted   | POINT_TO_TASK      | flows.commit_hook        | a result is stored (6)        |
-| waiting, submitted   | submitted   | POINT_TO_TASK_TEXT | resubmission             | `quarantine resubmit`         |
+| waiting, submitted   | submitted   | POINT_TO_TASK_TEXT | resubmission             | a hand-back is stored         |
 | waiting, refused     | waiting     | RETRY              | rows.Outbox.retry        | `outbox retry` (4)            |
 | waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |
 | refused              | submitted   | MARK_SUBMITTED     | flows.derived_tasks      | a replay finds it in Orbit    |

@@ -1,7 +1,7 @@
-"""Constants that link an idempotency key to the new task that an operator's repair has made for it. No I/O.
+"""Constants that link an idempotency key to the new task that has taken the place of its first one. No I/O.
 
-An operator can repair a task in two ways. A retry makes a new task with the same key. `receiver quarantine resubmit`
-sends the work of a refused result as a new task under a new key, so the old key goes along in a label. In both cases,
+That happens in two ways. An operator's retry makes a new task with the same key. The work of a hand-back is sent as a
+new task under a new key, so the old key goes along in a label; see `receiver.exactly_once.resubmission`. In both cases,
 the old key's row in the outbox then gets the id of the new task, its *successor*. So `task.result`, and tasks that wait
 for the key, see the successor's outcome.
 

@@ -1,0 +1,68 @@
+"""In a replay, call the function of an `exactly_once` task again, because a restore has lost its rows.
+
+The replay makes the call itself, just before it stores the task's result, so the rows come back in the order of the
+results. The call takes the place of the lost attempt, and so writes the very receipt that the result names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Final
+
+from orbit.protocol.json import strict
+from orbit.protocol.limits import Limits
+from orbit.protocol.receipts import RERUN_LABEL
+from orbit.runtime.progress import idle
+from orbit.sdk import TaskContext
+from orbit.sdk.runner.call import Call
+from orbit.sdk.runner.current import RunningAttempt
+from orbit.sdk.runner.handlers import StopReason
+from orbit.sdk.runner.threads import Threads
+from receiver.app.once import TASK_DSN
+from receiver.core.handler.origin import REPLAYED_TASK
+
+if TYPE_CHECKING:
+    from orbit.mysql.dsn import DSN
+    from orbit.protocol.events.event import Event
+    from orbit.sdk import Task
+    from orbit.sdk.runner.handlers import RegisteredHandler
+
+_LIMITS: Final = Limits()
+
+
+async def repeat_attempt(handler: RegisteredHandler, task: Task, event: Event, dsn: DSN) -> None:
+    """Run a handler for the attempt of this success, and log its exception. Only the receipt tells if it has committed.
+
+    Safe to cancel: the function can then no longer commit, although its thread goes on.
+    """
+    timeout_s = task.retry.attempt_timeout_ms / 1000
+    labels = task.labels or {}
+    context = TaskContext(
+        task_id=task.task_id,
+        attempt_id=event.attempt_id or "",
+        attempt_number=1,
+        max_attempts=1,
+        deadline=time.monotonic() + timeout_s,
+        key=labels.get(RERUN_LABEL, event.key),
+        labels=labels,
+    )
+    payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
+    attempt = RunningAttempt(handler, payload, context, task.queue_id)
+    ended, threads = asyncio.Event(), Threads(1)
+
+    def start() -> Call:
+        TASK_DSN.set(dsn)
+        REPLAYED_TASK.set(task.task_id)
+        return Call(handler, payload, context, threads=threads, limits=_LIMITS, ended=ended.set, attempt=attempt)
+
+    call = copy_context().run(start)
+    try:
+        with idle():
+            await asyncio.wait_for(ended.wait(), timeout_s)
+    except TimeoutError:
+        pass
+    finally:
+        call.stop(StopReason.DEADLINE)
+        threads.close()

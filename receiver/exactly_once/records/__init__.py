@@ -1,0 +1,1 @@
+"""The SQL of `exactly_once`."""

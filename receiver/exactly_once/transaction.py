@@ -1,0 +1,173 @@
+"""The `tx` of an `exactly_once` task. It has the members of a handler's `SyncTransaction` or `Transaction`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from contextlib import asynccontextmanager, contextmanager
+from copy import deepcopy
+from functools import cached_property, partial
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
+from sqlalchemy.orm import Session
+from sqlalchemy.util import greenlet_spawn
+
+from receiver.core.handler.autoflush import autoflush, has_changes
+from receiver.core.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
+from receiver.core.records import locks
+from receiver.exactly_once.engine import TaskConnection, TaskSession
+from receiver.exactly_once.joining import Join
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+
+    from sqlalchemy import Executable
+
+    from receiver.exactly_once.link import Link
+
+T = TypeVar("T")
+
+_NO_PARAMETERS: Final[Mapping[str, Any]] = MappingProxyType({})
+_NEEDS_BLOCKING: Final = "a plain function joins a sessionmaker, a scoped_session, or a function that returns a Session"
+_NEEDS_ASYNC: Final = "an async function joins an async_sessionmaker, or a function that returns an AsyncSession"
+_FLUSH_FIRST: Final = "execute_later() cannot wait for a session's flush: await the flush first, or use execute()"
+_NOT_AWAITED: Final = "a method of `tx` was called without await"
+
+
+class TaskTransaction:
+    """The `tx` of a plain function."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._join = Join(link)
+        self.connection = TaskConnection(link)
+
+    @cached_property
+    def session(self) -> Session:
+        return TaskSession(self.connection)
+
+    def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
+        autoflush(self._sessions)
+        return execute_statement(self.connection, statement, parameters)
+
+    def execute_later(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS, *, must_match: bool = False
+    ) -> None:
+        """Run the statement at once, because a task has no batch that could share its round trip."""
+        autoflush(self._sessions)
+        self._link.queued.append(self._as_queued(statement, parameters, must_match=must_match))
+        self._link.send_queued()
+
+    def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
+        autoflush(self._sessions)
+        return fetch_rows(self.connection, statement, parameters)
+
+    def lock(self, name: str) -> None:
+        self.connection.exec_driver_sql(locks.lock_name(name))
+
+    @contextmanager
+    def join(self, factory: Callable[[], Session]) -> Iterator[Session]:
+        if not isinstance(session := factory(), Session):
+            self._link.refuse(_NEEDS_BLOCKING)
+        with self._join.applied(), self._join.block(session):
+            yield session
+
+    def _finish(self) -> None:
+        """Write what the function has left, when it has returned."""
+        self._link.send_queued()
+        if "session" in vars(self):
+            Session.commit(self.session)  # this flushes and calls the listeners, but sends no COMMIT
+            self.session.expunge_all()
+
+    def _as_queued(
+        self, statement: str | Executable, parameters: Parameters, *, must_match: bool
+    ) -> Callable[[], object]:
+        return partial(queue_statement, self.connection, statement, parameters, None, must_match=must_match)
+
+    @property
+    def _sessions(self) -> list[Session]:
+        return [*([self.session] if "session" in vars(self) else []), *self._join.connections]
+
+
+# ruff: noqa: SLF001 - the two classes hide these members from users, but not from each other
+
+
+class AsyncTaskTransaction:
+    """The `tx` of an async function. A cancellation rolls the task back, once its running statement has ended."""
+
+    def __init__(self, blocking: TaskTransaction) -> None:
+        self._blocking, self._link = blocking, blocking._link
+        self._unstarted: list[Coroutine[Any, Any, Any]] = []
+
+    @cached_property
+    def connection(self) -> AsyncConnection:
+        return AsyncConnection(AsyncEngine(self._blocking.connection.engine), self._blocking.connection)
+
+    @cached_property
+    def session(self) -> AsyncSession:
+        return AsyncSession(sync_session_class=lambda **_: self._blocking.session)  # type: ignore[arg-type]
+
+    def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> Coroutine[Any, Any, int]:
+        return self._spawn(partial(self._blocking.execute, statement, parameters))
+
+    def execute_later(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS, *, must_match: bool = False
+    ) -> None:
+        if any(map(has_changes, self._blocking._sessions)):
+            self._link.refuse(_FLUSH_FIRST)
+        copied = dict(parameters) if isinstance(parameters, Mapping) else list(parameters)
+        self._link.queued.append(self._blocking._as_queued(statement, deepcopy(copied), must_match=must_match))
+
+    def fetch(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS
+    ) -> Coroutine[Any, Any, list[tuple[Any, ...]]]:
+        return self._spawn(partial(self._blocking.fetch, statement, parameters))
+
+    def lock(self, name: str) -> Coroutine[Any, Any, None]:
+        return self._spawn(partial(self._blocking.lock, name))
+
+    @asynccontextmanager
+    async def join(self, factory: Callable[[], AsyncSession]) -> AsyncIterator[AsyncSession]:
+        if not isinstance(session := factory(), AsyncSession):
+            self._link.refuse(_NEEDS_ASYNC)
+        block = self._blocking._join.block(session.sync_session)
+        with self._blocking._join.applied():
+            await greenlet_spawn(block.__enter__)
+            try:
+                yield session
+            except BaseException as error:
+                await greenlet_spawn(block.__exit__, type(error), error, error.__traceback__)
+                raise
+            await greenlet_spawn(block.__exit__, None, None, None)
+
+    def _spawn(self, function: Callable[[], T]) -> Coroutine[Any, Any, T]:
+        self._unstarted = [*filter(_is_unstarted, self._unstarted), coroutine := greenlet_spawn(function)]
+        return coroutine
+
+    def _refuse_unawaited(self) -> None:
+        if unawaited := list(filter(_is_unstarted, self._unstarted)):
+            for coroutine in unawaited:
+                coroutine.close()
+            self._link.refuse(_NOT_AWAITED)
+
+
+def _is_unstarted(coroutine: Coroutine[Any, Any, Any]) -> bool:
+    return inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
+
+
+def call_with_tx(tx: TaskTransaction, call: Callable[[Any], T]) -> T:
+    """Call a plain function, and write what it has left."""
+    value = call(tx)
+    tx._finish()
+    return value
+
+
+async def await_with_tx(tx: TaskTransaction, call: Callable[[Any], Any]) -> Any:
+    """The same for an async function. Safe to cancel."""
+    async_tx = AsyncTaskTransaction(tx)
+    value = await call(async_tx)
+    async_tx._refuse_unawaited()
+    await greenlet_spawn(tx._link.run, tx._finish)
+    return value
