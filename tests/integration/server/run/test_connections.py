@@ -27,6 +27,8 @@ pytestmark = pytest.mark.lowest
 WAIT_S = 20.0
 HEAD_S, BODY_S = 111.0, 222.0
 MIB = 1024 * 1024
+LIVEZ = b"GET /livez HTTP/1.1\r\nHost: orbit\r\n"
+"""The start of a head. `Host` is the first of its header lines."""
 ENDLESS = {
     "a header line": (b"GET /livez HTTP/1.1\r\nX: ", b"x" * 16_384, 431),
     "header lines": (b"GET /livez HTTP/1.1\r\n", b"a: b\r\n" * 2_000, 431),
@@ -35,9 +37,11 @@ ENDLESS = {
     "the head of an upgrade": (
         b"GET /v1/events HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nX: ", b"x" * 16_384, 431,
     ),
-    "a body that nobody wants": (b"POST /v1/tasks HTTP/1.1\r\nContent-Length: 99999999999\r\n\r\n", b"x" * 16_384, 401),
+    "a body that nobody wants": (
+        b"POST /v1/tasks HTTP/1.1\r\nHost: orbit\r\nContent-Length: 99999999999\r\n\r\n", b"x" * 16_384, 401,
+    ),
     "lines behind a body": (
-        b"POST /v1/tasks HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nX: ", b"x" * 16_384, 401,
+        b"POST /v1/tasks HTTP/1.1\r\nHost: orbit\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nX: ", b"x" * 16_384, 401,
     ),
 }  # fmt: skip
 
@@ -153,13 +157,13 @@ async def test_fifty_that_never_end_cost_little(platform_dsn: DSN) -> None:
     [
         (b"X: " + b"x" * (60 * 1024), 200),
         (b"X: " + b"x" * (64 * 1024), 431),
-        (b"\r\n".join([b"a: b"] * 100), 200),
-        (b"\r\n".join([b"a: b"] * 101), 431),
+        (b"\r\n".join([b"a: b"] * 99), 200),
+        (b"\r\n".join([b"a: b"] * 100), 431),
     ],
     ids=["60 KiB", "64 KiB and more", "100 lines", "101 lines"],
 )
 async def test_the_limits_are_where_they_are_said_to_be(raw: Raw, head: bytes, status: int) -> None:
-    await raw.send(b"GET /livez HTTP/1.1\r\n" + head + b"\r\n\r\n")
+    await raw.send(LIVEZ + head + b"\r\n\r\n")
     assert (await raw.answer())[0] == status
 
 
@@ -167,14 +171,14 @@ async def test_the_limits_are_where_they_are_said_to_be(raw: Raw, head: bytes, s
 async def test_the_limits_can_be_chosen(platform_dsn: DSN) -> None:
     options = ("--max-head-bytes", "8192", "--max-head-lines", "20")
     async with NodeProcess(platform_dsn, options=options) as process:
-        for head, status in ((b"X: " + b"x" * 8192, 431), (b"\r\n".join([b"a: b"] * 21), 431), (b"a: b", 200)):
+        for head, status in ((b"X: " + b"x" * 8192, 431), (b"\r\n".join([b"a: b"] * 20), 431), (b"a: b", 200)):
             connection = await dial(process.base_url)
-            await connection.send(b"GET /livez HTTP/1.1\r\n" + head + b"\r\n\r\n")
+            await connection.send(LIVEZ + head + b"\r\n\r\n")
             assert (await connection.answer())[0] == status
             connection.leave()
 
 
-@pytest.mark.parametrize("before", [b"", b"GET /livez HTTP/1.1\r\n\r\n"], ids=["the first request", "a later one"])
+@pytest.mark.parametrize("before", [b"", LIVEZ + b"\r\n"], ids=["the first request", "a later one"])
 async def test_a_head_that_stalls_is_told_so_and_ended(
     timed: Node, before: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -209,8 +213,8 @@ async def test_who_says_nothing_is_told_nothing(timed: Node) -> None:
 async def test_a_body_that_stalls_is_told_so_and_ended(timed: Node, credentials: dict[str, Any]) -> None:
     connection = await dial(timed.base_url)
     head = (
-        f"POST /v1/tasks HTTP/1.1\r\nAuthorization: Bearer {credentials['token']}\r\nIdempotency-Key: one\r\n"
-        "Content-Type: application/json\r\nContent-Length: 100\r\n\r\n{"
+        f"POST /v1/tasks HTTP/1.1\r\nHost: orbit\r\nAuthorization: Bearer {credentials['token']}\r\n"
+        "Idempotency-Key: one\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{"
     )
     await connection.send(head.encode())
     await time_out(BODY_S)
@@ -223,7 +227,7 @@ async def test_a_body_that_stalls_is_told_so_and_ended(timed: Node, credentials:
 
 async def test_an_answer_is_never_taken_for_that_of_another_request(raw: Raw) -> None:
     """The first request is still being answered when the second proves to be no HTTP."""
-    await raw.send(b"GET /readyz HTTP/1.1\r\n\r\nnonsense\r\n\r\n")
+    await raw.send(b"GET /readyz HTTP/1.1\r\nHost: orbit\r\n\r\nnonsense\r\n\r\n")
     assert await raw.closed()
 
 
