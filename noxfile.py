@@ -318,6 +318,13 @@ def test_without_features(session: nox.Session, *selection: str) -> None:
         pytest(session, FOUR_PROCESSES, *selection, *tests, ORBIT_SANDBOX_CACHE=sandbox)
 
 
+@nox.session(default=False, tags=["ci"])
+def long_share(session: nox.Session) -> None:
+    """Run this commit's share of the long tests: `-- --commit=COMMIT --budget=SECONDS`."""
+    install_locked(session, "mysqlclient")  # some long tests try both of Django's drivers
+    pytest(session, FOUR_PROCESSES, "-p", "tests.support.long_share.plugin")
+
+
 @nox.session(python=OLDEST_PYTHON, requires=["python({python})"])
 def tests(session: nox.Session) -> None:
     """Run the tests of all three sizes with the oldest Python, except the long ones that `core` has."""

@@ -21,8 +21,10 @@ def pytest_itemcollected(item):
 def pytest_collection_modifyitems(items):
     text_of = cache(lambda path: path.read_text())
     for item in items:
+        # Long tests are not searched for in tests/compat, where releases.py marks some.
+        searched = SEARCHED if item.nodeid.startswith("tests/compat/") else (*SEARCHED, "long")
         for marker in item.iter_markers():
-            if marker.name in SEARCHED and f"mark.{marker.name}" not in text_of(item.path):
+            if marker.name in searched and f"mark.{marker.name}" not in text_of(item.path):
                 raise pytest.UsageError(
                     f"{item.nodeid} gets the marker {marker.name} from another file, so nox would not find it. "
                     f"Write pytest.mark.{marker.name} in {item.path.name}."
