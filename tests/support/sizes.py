@@ -11,6 +11,9 @@ import pytest
 
 from tests.support.checkout import ROOT
 
+LISTED_WHOLE = ("tests/unit/", "tests/contract")
+"""Only tests without a database may be listed by a folder or a `*`."""
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--size", choices=("inbox", "quick", "medium"), help="run only these tests; see tests/sizes.toml")
@@ -29,6 +32,8 @@ def listed_paths(size: str) -> frozenset[Path]:
     for pattern in {*patterns["inbox"], *patterns[size]}:
         if not (found := list(ROOT.glob(pattern))):
             raise pytest.UsageError(f"tests/sizes.toml names {pattern}, which does not exist")
+        if not pattern.startswith(LISTED_WHOLE) and not (ROOT / pattern).is_file():
+            raise pytest.UsageError(f"tests/sizes.toml names {pattern}, so new files there would be quick. List files.")
         paths.update(found)
     return frozenset(paths)
 

@@ -4,37 +4,46 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Final
+
+import pytest
 
 from docs.site import log_events, metrics
 from receiver.core.inbox.outcome import Outcome
 from tests.support.checkout import ROOT
 
-PACKAGES: Final = {
-    package: events
-    for folder in log_events.SOURCES.values()
-    for package, events in log_events.by_package(folder).items()
-}
-LOGGED: Final = {event for events in PACKAGES.values() for event in events}
+
+@pytest.fixture(scope="module")
+def packages():
+    """A fixture, because parsing all sources takes a second or two, and each of xdist's processes imports this file."""
+    return {
+        package: events
+        for folder in log_events.SOURCES.values()
+        for package, events in log_events.by_package(folder).items()
+    }
 
 
-def test_the_events_are_the_stable_ones() -> None:
+@pytest.fixture(scope="module")
+def logged(packages):
+    return {event for events in packages.values() for event in events}
+
+
+def test_the_events_are_the_stable_ones(logged) -> None:
     """Users alert on these names. Add a new event to the file, and never rename one."""
-    assert set(Path(__file__).with_name("stable_log_events.txt").read_text().splitlines()) == LOGGED
+    assert set(Path(__file__).with_name("stable_log_events.txt").read_text().splitlines()) == logged
 
 
-def test_the_page_only_explains_events_that_exist() -> None:
+def test_the_page_only_explains_events_that_exist(logged) -> None:
     table = (ROOT / "docs/reference/metrics.md").read_text().split("\n## Log events\n")[1].split("\n## ")[0]
     cells = re.findall(r"^\| (`.*?) \|", table, re.MULTILINE)
     explained = {event for cell in cells for event in re.findall(r"`([^`]+)`", cell)}
     assert explained
-    assert explained <= LOGGED
+    assert explained <= logged
 
 
-def test_the_list_of_events_has_each_with_its_package() -> None:
+def test_the_list_of_events_has_each_with_its_package(packages, logged) -> None:
     page = log_events.render()
-    assert all(f"`{event}`" in page for event in LOGGED)
-    assert log_events.EXPLAINED_IN.keys() <= PACKAGES.keys()
+    assert all(f"`{event}`" in page for event in logged)
+    assert log_events.EXPLAINED_IN.keys() <= packages.keys()
 
 
 def test_the_list_of_metrics_has_every_outcome() -> None:

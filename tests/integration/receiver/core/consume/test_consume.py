@@ -68,6 +68,7 @@ async def test_every_event_is_stored_acknowledged_and_has_one_line(
     ) == [{"enabled": 1}]
 
 
+@pytest.mark.medium
 async def test_two_receivers_of_one_name_share_a_subscription_and_apply_each_event_once(
     receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:

@@ -153,6 +153,7 @@ def random_program(seed, factory, session):
     return found
 
 
+@pytest.mark.medium
 async def test_random_programs_leave_the_rows_of_their_own_connection(receiver, lane, engine):
     factory, seeds, found = sessionmaker(engine.execution_options(isolation_level="READ COMMITTED")), range(25), []
 
