@@ -57,7 +57,9 @@ class Host:
             "127.0.0.1:8080": f"127.0.0.1:{free_port()}",
             "127.0.0.1:9465": f"127.0.0.1:{free_port()}",
             "127.0.0.1:9464": f"127.0.0.1:{free_port()}",
+            "127.0.0.1:9466": f"127.0.0.1:{free_port()}",
             "127.0.0.1:9480": f"127.0.0.1:{free_port()}",
+            "127.0.0.1:9483": f"127.0.0.1:{free_port()}",
             "DNS:$name.example.com": "IP:127.0.0.1",
             "install -o mysql": "install",  # this MySQL runs as the user of the tests
         }
