@@ -12,6 +12,10 @@ from tests.support.checkout import ROOT
 
 PROMISES = tomllib.loads((ROOT / "tests/promises.toml").read_text())
 GUARANTEES = "docs/reference/guarantees.md"
+PAGES_WITH_GUARANTEES = sorted(
+    {GUARANTEES}
+    | {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md") if "## What it guarantees" in page.read_text()}
+)
 FOLDERS_OF_CI = tuple(f"tests/{name}/" for name in ("unit", "contract", "integration", "faults", "compat", "plugins"))
 # In a process of its own, because this one may not have collected the named files.
 COLLECT = """
@@ -36,18 +40,26 @@ def in_one_line(text):
     return " ".join(text.split())
 
 
-def section(title):
-    return (ROOT / GUARANTEES).read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+def section(page, title):
+    return (ROOT / page).read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
 
 
-def test_each_guarantee_and_each_fault_has_a_test():
-    _, *guarantees = re.split(r"^(?:- |### )", section("What it guarantees"), flags=re.MULTILINE)
-    _header, _rule, *faults = re.findall(r"^\| (.*?) \|", section("Tests"), re.MULTILINE)
-    guarded = [quote for quote, names in PROMISES[GUARANTEES].items() if names]
+def without_a_test(page, promises):
+    guarded = [quote for quote, names in PROMISES[page].items() if names]
+    return [text for text in map(in_one_line, promises) if not any(quote in text for quote in guarded)]
+
+
+@pytest.mark.parametrize("page", PAGES_WITH_GUARANTEES)
+def test_each_guarantee_has_a_test(page):
+    _, *guarantees = re.split(r"^- ", section(page, "What it guarantees"), flags=re.MULTILINE)
     assert guarantees
+    assert without_a_test(page, guarantees) == [], "name a test for each of these in tests/promises.toml"
+
+
+def test_each_fault_has_a_test():
+    _header, _rule, *faults = re.findall(r"^\| (.*?) \|", section(GUARANTEES, "Tests"), re.MULTILINE)
     assert faults
-    unguarded = [text for text in map(in_one_line, guarantees + faults) if not any(quote in text for quote in guarded)]
-    assert unguarded == [], "name a test for each of these in tests/promises.toml"
+    assert without_a_test(GUARANTEES, faults) == [], "name a test for each of these in tests/promises.toml"
 
 
 @pytest.mark.parametrize("page", PROMISES)
