@@ -14,9 +14,8 @@ notes            the note, a second row beside a receipt, with that digest and t
 keyless          which receipt a function without a key gets, if the task has several
 handling         which exception a task is handling, also in its threads and asyncio tasks
 reasons          no I/O: which exceptions a task has declared as its reasons to end an attempt
-added_keys       notices that a deploy has given a key to a function that has committed without one
-functions        names a function in a note, and tells whether the application has it, or had it
-callers          which lines of a task have called `once`, and whether their code is unchanged
+changed_keys     notices that a deploy has added or removed the key of a function that has committed
+functions        names a function in a note
 statements       no I/O: table names and MySQL's error numbers, shared with `first_time`
 transaction      the interface of a call's transaction
 atomic           that transaction on Django's connection

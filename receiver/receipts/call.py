@@ -29,7 +29,7 @@ from receiver.core.handler.encryption_scope import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
 from receiver.receipts.callbacks import CallbackRecord
-from receiver.receipts.functions import identity_of
+from receiver.receipts.functions import identity_of, variant_of
 from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.lost_value import lost_value
 from receiver.receipts.notes import NO_NOTE, SEPARATE_KEY_PREFIX, Note, describe_key
@@ -74,24 +74,17 @@ def _warn_of_unstorable_value(name: str, loss: str) -> None:
 class OnceCall:
     """One call of `once` that needs a receipt.
 
-    `key` is the text of the key that the user has given to this step, or is empty. `callers` is from `callers_from`.
+    `key` is the text of the key that the user has given to this step, or is empty.
     """
 
-    def __init__(
-        self,
-        run: Run,
-        transaction: Transaction,
-        function: Callable[..., Any],
-        key: str,
-        note: Note,
-        *,
-        callers: str | None,
-    ) -> None:
+    def __init__(self, run: Run, transaction: Transaction, function: Callable[..., Any], key: str, note: Note) -> None:
         self._run, self._transaction, self._function = run, transaction, function
         self._keyless_function = note.function
         self._keyed_function = identity_of(function) if key else None
-        self._callers = callers
-        self._added_keys = KeylessCalls.of(run).added_keys
+        self._changed_keys = KeylessCalls.of(run).changed_keys
+        if not key:
+            note = note._replace(variant=variant_of(function)) if note.function else note._replace(is_whole_task=True)
+        self._first_note = note
         self._select_receipt(Choice(key), note)
         self._has_sent_commit = False
         """Whether this call has sent a COMMIT that has succeeded, or may have."""
@@ -115,7 +108,7 @@ class OnceCall:
                 f"was called inside a transaction, so it cannot commit; {self._transaction.advice_if_open}"
             )
         if self._keyed_function is not None:
-            self._added_keys.called_with_key.add(self._keyed_function)
+            self._changed_keys.called_with_key.add(self._keyed_function)
         cache = self._run.receipt_cache
         if (
             self._key
@@ -153,6 +146,8 @@ class OnceCall:
             _warn_of_unstorable_value(name_of(self._function), self._last_result.loss)
         if self._keyless_function is not None:
             KeylessCalls.of(self._run).note_commit(self._keyless_function)
+        if self._keyed_function is not None:
+            self._changed_keys.note_committed_step(self._keyed_function)
         self._transaction.run_commit_hooks()
         if self._transaction.has_required_hooks:
             self._callbacks.finish()
@@ -218,8 +213,7 @@ class OnceCall:
             # deleted its receipt. That is impossible while this attempt still has its lease on the task, so check that
             # after the INSERT.
             self._run.check_before_commit()
-            if self._keyed_function is not None:
-                self._added_keys.check_new_step(Note(self._keyed_function, callers=self._callers), self._key)
+            self._check_for_changed_key()
             # Give up only here, because only the successful INSERT proves that the last call has not committed.
             if len(failures) == MAX_CALLS:
                 raise failures[-1]
@@ -241,6 +235,13 @@ class OnceCall:
             _standard_log.warning("once: %s %s (MySQL error %d)", name_of(self._function), outcome, errno)
             self._sleep(random.uniform(0, _MAX_PAUSE_S))  # noqa: S311 - keeps two transactions apart
         return receipt
+
+    def _check_for_changed_key(self) -> None:
+        if (function := self._keyed_function) is None:
+            self._changed_keys.check_without_key(self._first_note)
+        elif self._run.is_repeated:
+            follows_failure = KeylessCalls.of(self._run).follows_failure(function)
+            self._changed_keys.check_with_key(Note(function, follows_failure, variant=variant_of(self._function)))
 
     def _call_and_commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
         token = CURRENT_TRANSACTION.set(self._transaction)
@@ -327,9 +328,9 @@ class OnceCall:
         if not self._has_sent_commit:
             self._run.check_before_call(is_step=bool(self._key))
         try:
-            if self._keyed_function is not None and self._added_keys.must_read:
+            if self._changed_keys.must_read:
                 self._transaction.begin()
-                self._added_keys.read(self._transaction.fetch)
+                self._changed_keys.read(self._transaction.fetch)
                 self._transaction.roll_back()
             self._transaction.begin()
             return self._insert_receipt()
@@ -341,9 +342,11 @@ class OnceCall:
             raise
 
     def _insert_receipt(self) -> receipts.Receipt | None:
-        has_note = any(self._note)  # a Note is a tuple, and an empty one is not stored
+        rows = self._parameters
+        if self._keyed_function is not None:
+            rows = rows | self._changed_keys.name_columns(self._keyed_function, self._step)
         try:
-            self._transaction.execute(receipts.INSERT_WITH_NOTE if has_note else receipts.INSERT, self._parameters)
+            self._transaction.execute(receipts.insert_for(rows), rows)
         except Exception as error:
             if self._transaction.errno_of(error) != DUPLICATE_KEY:
                 raise
@@ -354,13 +357,15 @@ class OnceCall:
         # Still in the transaction, so that no proxy sends these queries to a replica.
         steps = self._parameters | {"callbacks_step": receipts.callbacks_step_of(self._step)}
         row, *callback_rows = self._transaction.fetch(receipts.READ_WITH_CALLBACKS, steps)
-        if has_note:
+        if any(self._note):  # a Note is a tuple, and an empty one is not stored
             note_row = self._parameters | {"step": receipts.note_step_of(self._step)}
             for *_, text in self._transaction.fetch(receipts.READ, note_row):
                 self._stored_note = Note.parse(text)
         receipt = receipts.Receipt(*row)
-        if self._note.function is not None and receipt.value is not None:
-            choice = KeylessCalls.of(self._run).choose(self._note, self._stored_note, self._transaction.fetch)
+        if not self._key and receipt.value is not None:
+            is_own = receipt.attempt_id == self._run.context.attempt_id
+            calls = KeylessCalls.of(self._run)
+            choice = calls.choose(self._note, self._stored_note, self._transaction.fetch, is_own=is_own)
             if choice.key:
                 self._select_receipt(choice, Note(content=self._note.content))
                 self._transaction.roll_back()  # frees the lock on the shared receipt
@@ -394,8 +399,6 @@ class OnceCall:
         if not self._run.receipt_cache.mark_used(self._step):  # this attempt has already skipped a call with this key
             raise self._reused_key_error()
         self._run.count_receipt(is_new=False)
-        if self._keyed_function is not None:
-            self._added_keys.accounted_for.add(self._keyed_function)
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
         self._run.require_same_content(self._stored_note.content, self._note.content, description)
         if self._has_unfinished_callbacks:

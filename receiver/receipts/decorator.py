@@ -18,7 +18,6 @@ from receiver.app.once import MARKER_ATTRIBUTE
 from receiver.django.installed import is_django_app_configured
 from receiver.receipts import celery_worker, eager
 from receiver.receipts.call import CURRENT_TRANSACTION, OnceCall, name_of
-from receiver.receipts.callers import callers_from
 from receiver.receipts.content import digest_of
 from receiver.receipts.functions import identity_of, note_wrapped
 from receiver.receipts.handling import follow_passed_work
@@ -93,13 +92,9 @@ def once(
     step_key = "" if key is UNSET else key_text(key)
     # The digest is computed before the call, because the function may change the object in `content`.
     digest = digest_of(content)
-    wrapped_by = callers_from(sys._getframe(1))  # noqa: SLF001 - documented
 
     def call(*args: Any, **kwargs: Any) -> Any:
-        # A decorator has no line in the task, so the line that calls its wrapper stands in. With a key it cannot,
-        # because a deploy can add that key to the decorator without changing the task.
-        callers = wrapped_by if wrapped_by or step_key else callers_from(sys._getframe(1))  # noqa: SLF001 - documented
-        dispatch = partial(_dispatch_call, key=step_key, digest=digest, callers=callers)
+        dispatch = partial(_dispatch_call, key=step_key, digest=digest)
         if source is None:
             return dispatch(_atomic_class()(), function, args, kwargs)
         from receiver.receipts.sessions import SessionTransaction
@@ -152,7 +147,6 @@ def _dispatch_call(
     *,
     key: str,
     digest: str | None,
-    callers: str | None,
 ) -> Any:
     run, outer = current_run(), CURRENT_TRANSACTION.get()
     if run is None:
@@ -170,8 +164,8 @@ def _dispatch_call(
         if key or run.is_wholly_in_once:
             note = Note(content=digest)
         else:
-            note = KeylessCalls.of(run).begin(identity_of(function), digest, callers=callers)
-        return OnceCall(run, transaction, function, key, note, callers=callers).call_or_skip(args, kwargs)
+            note = KeylessCalls.of(run).begin(identity_of(function), digest)
+        return OnceCall(run, transaction, function, key, note).call_or_skip(args, kwargs)
     elif key or not transaction.is_part_of(outer):
         # An inner call cannot be a step, which must commit by itself.
         raise logged_error(

@@ -6,10 +6,9 @@ Two such functions can be alternatives, like `add_to_wallet` and `open_wallet`, 
 - The task calls the second after the first has committed or was skipped in the same attempt, so it wants both.
 - The first has committed in answer to an exception that then ended its attempt, or for which the task asked for a
   retry. So the work was still to be done.
-- The application no longer has the first, did not have the second then, and neither follows a failure. So a deploy has
-  renamed it.
 
-Separate work gets a receipt under its function's name. Without such a fact, the task stops for a review.
+Separate work gets a receipt under its function's name. Without such a fact, the task stops for a review. That
+includes a deploy that has renamed the function, or has put `@once` on the whole task in its place, or the reverse.
 """
 
 from __future__ import annotations
@@ -20,8 +19,8 @@ from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.sdk.runner.ending import on_failure
-from receiver.receipts.added_keys import AddedKeys
-from receiver.receipts.functions import digests_of_others, short_name
+from receiver.receipts.changed_keys import REVIEW_MESSAGE, ChangedKeys, advice_for_separate_work
+from receiver.receipts.functions import is_decorated_without_key, short_name
 from receiver.receipts.handling import handled_exception
 from receiver.receipts.notes import SEPARATE_KEY_PREFIX, Note
 from receiver.receipts.reasons import declared_reasons
@@ -49,10 +48,11 @@ class KeylessCalls:
         self._shared_step = receipts.step_of(run.scope, "")
         self._first_function: str | None = None
         self._skipped: set[str | None] = set()
+        self._followed_failure: set[str | None] = set()
         self._last_rollback: tuple[str, BaseException] | None = None
         self._answered_failures: dict[str, BaseException] = {}
         self._retried_for: list[BaseException | None] = []
-        self.added_keys = AddedKeys(run)
+        self.changed_keys = ChangedKeys(run)
 
     @classmethod
     def of(cls, run: Run) -> KeylessCalls:
@@ -62,22 +62,18 @@ class KeylessCalls:
             calls = run.attempt.state[cls] = cls(run)
         return calls
 
-    def begin(self, function: str, content: str | None, line: str | None = None, *, callers: str | None = None) -> Note:
+    def begin(self, function: str, content: str | None) -> Note:
         """Return the note for a call, and warn if it is this attempt's second function."""
         self._first_function = self._first_function or function
         if function != self._first_function:
             _log_two_functions(self._first_function, function)
-        self.added_keys.accounted_for.add(function)
-        follows_failure = self._failure_before(function) is not None
-        return Note(
-            function,
-            follows_failure,
-            content,
-            also_with_key=function in self.added_keys.called_with_key,
-            line=line,
-            others=None if follows_failure else digests_of_others(function),
-            callers=callers,
-        )
+        self.changed_keys.called_without_key.add(function)
+        if follows_failure := self.follows_failure(function):
+            self._followed_failure.add(function)
+        return Note(function, follows_failure, content)
+
+    def follows_failure(self, function: str) -> bool:
+        return self._failure_before(function) is not None
 
     def note_rollback(self, function: str, error: BaseException) -> None:
         """Remember the exception, which the task may answer after its `except` block."""
@@ -97,44 +93,44 @@ class KeylessCalls:
         """The task's function has returned. It may still have asked for a retry, as by `retry(throw=False)`."""
         self._record_failed_attempt(None)
 
-    def choose(self, call: Note, stored: Note, fetch: Fetch, *, locks: bool = False) -> Choice:
+    def choose(self, call: Note, stored: Note, fetch: Fetch, *, is_own: bool, locks: bool = False) -> Choice:
         """Choose a receipt after the shared one, with the note `stored`, was found committed. Raises NeedsReview.
 
-        `locks` is for a transaction whose snapshot can be older than the receipts.
+        `is_own` says that this attempt has written it. `locks` is for a transaction whose snapshot can be older than
+        the receipts.
         """
-        if not call.is_of_other_function(stored):
+        if call.is_of_same_function(stored) or not (stored.function or stored.is_whole_task):
             self._skipped.add(stored.function)
             return Choice("")
+        if call.function == stored.function or None in {call.function, stored.function}:
+            if is_own:
+                return Choice("")  # which the caller refuses as a key that is used twice
+            raise self._stop_for_review(call, stored)
         own_key = f"{SEPARATE_KEY_PREFIX}{call.function}"
         own_step = receipts.step_of(self.scope, own_key)
         rows = fetch(
             receipts.KEYLESS_NOTES_LOCKING if locks else receipts.KEYLESS_NOTES,
             self._run.columns | {"notes": receipts.keyless_notes_pattern(self._shared_step), "step": own_step},
         )
-        if any(step == own_step for step, _, _ in rows):
-            self._skipped.add(call.function)
-            return Choice(own_key)
-
-        notes = [(Note.parse(text), attempt_id) for _, attempt_id, text in rows]
+        notes = [(Note.parse(text), attempt_id) for step, attempt_id, text in rows if step != own_step]
         committed = [note for note, _ in notes if not note.attempt_failed]
-        of_this_attempt = {note.function for note, attempt_id in notes if attempt_id == self._run.context.attempt_id}
-        if stored.function in of_this_attempt and not (call.follows_failure or stored.follows_failure):
+        for note in committed:
+            if note.function == call.function:
+                if not call.is_of_same_function(note):
+                    raise self._stop_for_review(call, note)
+                self._skipped.add(call.function)
+                return Choice(own_key)
+
+        if is_own and not (call.follows_failure or stored.function in self._followed_failure):
             return Choice("")  # two plain calls in a row, which the caller refuses as a key that is used twice
-        separate = self._skipped | of_this_attempt | {note.function for note, _ in notes if note.attempt_failed}
-        match [note for note in committed if note.function not in separate]:
-            case []:
-                return Choice(own_key, self._row(receipts.entry_step_of(self._shared_step, len(committed)), call))
-            case [other] if call.is_new_name_of(other):
-                _standard_log.warning(
-                    "once: %s is skipped as the new name of %s, which has committed without a key and no longer exists",
-                    call.function,
-                    other.function,
-                )
-                self._skipped.add(other.function)
-                self.added_keys.accounted_for.add(other.function)
-                return Choice("" if other == stored else f"{SEPARATE_KEY_PREFIX}{other.function}")
-            case others:
-                raise self._stop_for_review(str(call.function), str(others[0].function))
+        reached = self._skipped | {note.function for note, writer in notes if writer == self._run.context.attempt_id}
+        answered_failures = {note.function for note, _ in notes if note.attempt_failed}
+        for note in committed:
+            # A call that answers a failure too could be the same function under a new name.
+            is_other = not call.follows_failure or is_decorated_without_key(str(note.function), note.variant)
+            if note.function not in reached and not (note.function in answered_failures and is_other):
+                raise self._stop_for_review(call, note)
+        return Choice(own_key, self._row(receipts.entry_step_of(self._shared_step, len(committed)), call))
 
     def _failure_before(self, function: str) -> BaseException | None:
         if (handled := handled_exception()) is not None:
@@ -166,21 +162,22 @@ class KeylessCalls:
     def _row(self, step: str, note: Note) -> dict[str, Any]:
         return self._run.columns | {"step": step, "value": note.text()}
 
-    def _stop_for_review(self, function: str, committed: str) -> BaseException:
+    def _stop_for_review(self, call: Note, committed: Note) -> BaseException:
+        name, committed_name = short_name(call.function), short_name(committed.function)
         _standard_log.error(
-            "once: %(function)s has no key=, and %(committed)s has committed without one in an earlier attempt, so the"
-            " task needs a review. If %(committed)s did the task's work, resolve it as succeeded. Otherwise, let the"
-            " other open tasks that have run %(function)s finish, give only that function a key=, deploy, and retry",
-            {"function": function, "committed": committed},
+            REVIEW_MESSAGE,
+            call.function or name,
+            committed.function or committed_name,
+            advice_for_separate_work(committed.function),
         )
-        return self._run.stop_for_review(f"{short_name(function)} after {short_name(committed)}, both without key=,")
+        return self._run.stop_for_review(f"{name} after {committed_name}, both without key=,")
 
 
 def describe_two_functions(first: str, second: str) -> str:
     return (
         f"once: this task calls {first} and {second} without keys, so a crash or a retry can stop it for a review;"
         " give alternatives the same key=, and separate work different ones. Let open tasks finish before that"
-        " deploy, because a new key can stop them, or repeat their work"
+        " deploy, because a new key can stop them"
     )
 
 

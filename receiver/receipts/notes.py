@@ -6,7 +6,6 @@ import json
 from typing import Final, NamedTuple
 
 from receiver.core.handler.encryption_scope import has_decrypted
-from receiver.receipts.functions import is_among, is_gone
 from receiver.receipts.records.receipts import note_step_of
 
 SEPARATE_KEY_PREFIX: Final = "function "
@@ -14,28 +13,24 @@ SEPARATE_KEY_PREFIX: Final = "function "
 
 
 class Note(NamedTuple):
-    """A note. It is stored as a JSON object with these members, so none may be renamed or removed."""
+    """A note. It is stored as a JSON object with these members, so none may be renamed."""
 
     function: str | None = None
-    """The function that was called without a key."""
+    """See `functions.identity_of`. A whole task in `once` has none, and so may be renamed."""
     follows_failure: bool | None = None
-    """Whether the call was made in an `except` block, or after another function had been rolled back."""
+    """Whether the call is made in an `except` block, or after another function was rolled back."""
     content: str | None = None
     """The digest of the argument `content`."""
     attempt_failed: bool | None = None
     """Whether the failure that the function followed has ended its attempt. It is stored later, in its own row."""
-    also_with_key: bool | None = None
-    """Whether the attempt had already called the same function with a key."""
-    line: str | None = None
-    """Where the function has called `first_time`; see `functions.line_of_frame`."""
-    others: str | None = None
-    """Which other functions the application had; see `functions.digests_of_others`."""
-    callers: str | None = None
-    """Where the task has passed the function to `once`; see `callers.callers_from`."""
+    variant: str | None = None
+    """See `functions.variant_of`."""
+    is_whole_task: bool | None = None
+    """Earlier releases do not store it. A receipt without this and `function` is taken for that of any function."""
 
     @classmethod
     def parse(cls, text: str | None) -> Note:
-        """Read a stored note, if there is one. A later release may have added members."""
+        """Read a stored note, if there is one. Those of other releases can have further members."""
         members = json.loads(text) if text else {}
         return cls._make(map(members.get, cls._fields))
 
@@ -44,16 +39,15 @@ class Note(NamedTuple):
         return {"note_step": note_step_of(step), "note": self.text()} if any(self) else {}
 
     def text(self) -> str:
-        return json.dumps({name: value for name, value in self._asdict().items() if value})
+        # Only 0.14.0 reads a stored `follows_failure`. Without it, that release would take any function for the new
+        # name of one that its code lacks, and skip it.
+        stored = self._replace(follows_failure=self.function is not None)
+        return json.dumps({name: value for name, value in stored._asdict().items() if value})
 
-    def is_of_other_function(self, stored: Note) -> bool:
-        return None not in {self.function, stored.function} and self.function != stored.function
-
-    def is_new_name_of(self, stored: Note) -> bool:
-        """Whether a deploy has renamed the function: the old name is gone, and this one did not exist beside it."""
-        if stored.follows_failure or self.follows_failure or is_among(str(self.function), stored.others or ""):
-            return False
-        return is_gone(str(stored.function))
+    def is_of_same_function(self, stored: Note) -> bool:
+        """Whether the two name the same function, or both a whole task. Notes of earlier releases have no variant."""
+        is_other_variant = bool(self.variant and stored.variant) and self.variant != stored.variant
+        return self.function == stored.function and not is_other_variant
 
 
 NO_NOTE: Final = Note()

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.runtime.settings import SettingsError
 from receiver.core.handler.origin import ORIGIN
 from receiver.receipts import values
+from receiver.receipts.call import CURRENT_TRANSACTION
 from receiver.receipts.first_time.direct_calls import is_direct_call
-from receiver.receipts.functions import identity_of_frame, line_of_frame
+from receiver.receipts.functions import identity_of_frame
 from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.notes import Note, describe_key
 from receiver.receipts.records import receipts
@@ -37,8 +38,8 @@ class Step:
 
     def __init__(self, key: tuple[object, ...], content: str | None, caller: FrameType) -> None:
         self._key = values.key_text(key[0], "first_time") if key else ""
-        self._caller = Note(identity_of_frame(caller), line=line_of_frame(caller))
-        self._note = Note(function=None if key else self._caller.function, content=content)
+        self._function = identity_of_frame(caller)
+        self._content = content
         self._call_site = caller.f_code, caller.f_lineno
         self._follows_failure = sys.exception() is not None
         self._run = current_run(used_by="first_time")
@@ -65,23 +66,24 @@ class Step:
         # Two lines without a key would share that receipt too, so the run remembers the first line that has called.
         if not self._key and run.places_without_key.setdefault(run.scope, self._call_site) != self._call_site:
             raise logged_error(f"first_time got no key in two places of this task; {_GIVE_KEYS}")
-        if self._note.function is not None:
-            self._note = KeylessCalls.of(run).begin(self._note.function, self._note.content, self._caller.line)
+        calls = KeylessCalls.of(run)
+        note = Note(content=self._content) if self._key else calls.begin(self._function, self._content)
         run.check_before_call(is_step=bool(self._key))
+        changed_keys = calls.changed_keys
+        if changed_keys.must_read and not connection.is_sqlite:
+            try:
+                changed_keys.read(partial(_fetch_on_own_connection, run, is_async=connection.is_async))
+            except SettingsError:  # a worker of a separate Orbit need not know the receiver's database
+                changed_keys.read(connection.fetch, locks=True)
         if self._key:
-            return self._insert_with_key(run, connection)
-        return self._insert(run, connection, Choice(""), self._note)
-
-    def _insert_with_key(self, run: Run, connection: Connection) -> bool:
-        added_keys = KeylessCalls.of(run).added_keys
-        added_keys.called_with_key.add(self._caller.function)
-        if added_keys.must_read and not connection.is_sqlite:
-            added_keys.read(partial(_fetch_on_own_connection, run, is_async=connection.is_async))
-        if is_new := self._insert(run, connection, Choice(self._key), self._note):
-            added_keys.check_new_step(self._caller, self._key)
+            changed_keys.called_with_key.add(self._function)
+        if not self._insert(run, connection, Choice(self._key), note):
+            return False
+        if self._key:
+            changed_keys.check_with_key(Note(self._function, calls.follows_failure(self._function)))
         else:
-            added_keys.accounted_for.add(self._caller.function)
-        return is_new
+            changed_keys.check_without_key(note)
+        return True
 
     def _insert(self, run: Run, connection: Connection, choice: Choice, note: Note) -> bool:
         """Insert the receipt, with its note unless that is empty. Return False if the caller must skip the step."""
@@ -89,7 +91,10 @@ class Step:
         step = receipts.step_of(run.scope, key)
         # `first_time` has no return value to store.
         row = run.columns | {"step": step, "value": "null"} | note.columns(step)
-        if connection.insert(receipts.INSERT_WITH_NOTE if any(note) else receipts.INSERT, row):
+        # Inside `once`, a later attempt skips the outer call, and so never reaches this step.
+        if self._key and CURRENT_TRANSACTION.get() is None:
+            row |= KeylessCalls.of(run).changed_keys.name_columns(self._function, step)
+        if connection.insert(receipts.insert_for(row), row):
             if entry is not None:
                 connection.fetch(receipts.INSERT, entry)  # here, a duplicate key is an error
             # A worker that was frozen may have lost the task long ago, and retention may have deleted the receipts of
@@ -102,7 +107,7 @@ class Step:
         stored = Note.parse(value_by_step.get(receipts.note_step_of(step)))
         is_from_this_attempt = attempt_by_step[step] == run.context.attempt_id
         if note.function is not None:
-            other = KeylessCalls.of(run).choose(note, stored, connection.fetch, locks=True)
+            other = KeylessCalls.of(run).choose(note, stored, connection.fetch, is_own=is_from_this_attempt, locks=True)
             if other.key:
                 return self._insert(run, connection, other, Note(content=note.content))
         # This attempt has already written or skipped the step, so the task uses one key for two pieces of work.
@@ -116,11 +121,8 @@ class Step:
 
 
 def _fetch_on_own_connection(run: Run, sql: str, parameters: Mapping[str, Any], *, is_async: bool) -> list[Any]:
-    """Read outside of the caller's transaction. Raises ConnectionError."""
-    try:
-        fetch = partial(run.own_connections().fetch, sql, parameters, ConnectionError)
-    except SettingsError:  # a worker of a separate Orbit need not know the receiver's database
-        return []
+    """Read outside of the caller's transaction. Raises ConnectionError and SettingsError."""
+    fetch = partial(run.own_connections().fetch, sql, parameters, ConnectionError)
     if not is_async:
         return fetch()
     from sqlalchemy.util import await_only

@@ -17,14 +17,18 @@ written by the same INSERT. It can have the function's name, and the digest of `
 data that the call works on. A receipt's `step` is hexadecimal, and a note's begins with a hyphen, which sorts before
 all digits. So IS_RECEIPT can exclude the notes.
 
+A function that commits with keys is named by a row whose `step` begins with an asterisk. A task can have many steps, so
+these only write such a row until one is known to have committed; see `receiver.receipts.changed_keys`.
+
 If callbacks follow the COMMIT, a further row says whether they have finished; see `receiver.receipts.callbacks`. Its
-`step` begins with a plus sign, which also sorts before all digits.
+`step` begins with a plus sign. Both signs also sort before all digits.
 """
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 PAGE_SIZE: Final = 1000
@@ -42,7 +46,6 @@ INSERT: Final = (
     "INSERT INTO receiver_receipts (task_key, queue_id, celery_id, task_id, attempt_id, session_id, written_at, step,"
     f" value) VALUES ({_ATTEMPT_VALUES}, %(step)s, %(value)s)"
 )
-INSERT_WITH_NOTE: Final = f"{INSERT}, ({_ATTEMPT_VALUES}, %(note_step)s, %(note)s)"
 STORE_VALUE: Final = (
     f"UPDATE receiver_receipts SET value = %(value)s WHERE {_WHERE_STEP}"
     " AND attempt_id = %(attempt_id)s AND value IS NULL"
@@ -65,6 +68,11 @@ KEYLESS_NOTES: Final = (
 )
 """Read the notes about functions without keys, at most two for each function, and one function's own receipt."""
 KEYLESS_NOTES_LOCKING: Final = f"{KEYLESS_NOTES} FOR SHARE"
+EARLIER_CALLS: Final = (
+    f"SELECT DISTINCT step LIKE %(names)s, IF({IS_RECEIPT}, NULL, value) FROM receiver_receipts WHERE {_WHERE_HISTORY}"
+    " AND (step LIKE %(names)s OR step LIKE %(notes)s OR step = %(step)s) AND attempt_id <> %(attempt_id)s"
+)
+"""Read the functions that other attempts have committed: whether each had a key, and its note."""
 SHORT_VALUES: Final = (
     f"SELECT step, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step > %(after)s"
     f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE_SIZE}"
@@ -90,6 +98,12 @@ class Receipt(NamedTuple):
     value: str | None
 
 
+def insert_for(values: Mapping[str, object]) -> str:
+    """Return the INSERT for a receipt, and for the note and the name that `values` may have."""
+    further = [f"({_ATTEMPT_VALUES}, %({row}_step)s, %({row})s)" for row in ("note", "name") if row in values]
+    return ", ".join([INSERT, *further])
+
+
 def step_of(scope: str, key: str) -> str:
     """Return the column `step` for the `key` that the application has passed to `once`.
 
@@ -105,6 +119,15 @@ def note_step_of(step: str) -> str:
 
 def callbacks_step_of(step: str) -> str:
     return f"+{step[1:]}"
+
+
+def name_step_of(shared_step: str, step: str) -> str:
+    """Each step has its own row for its function's name, so that concurrent steps do not wait for each other."""
+    return f"*{shared_step[:15]}{step[:16]}"
+
+
+def names_pattern(shared_step: str) -> str:
+    return name_step_of(shared_step, "%")
 
 
 def keyless_notes_pattern(shared_step: str) -> str:

@@ -275,7 +275,7 @@ def test_the_value_of_an_encrypted_task_is_encrypted(in_task):
         return value
 
     assert in_task(work, encrypted=True) == "the secret"
-    (stored,) = sql("SELECT CONCAT(step, value) FROM receiver_receipts")
+    (stored,) = sql("SELECT GROUP_CONCAT(step, value) FROM receiver_receipts")
     assert "secret" not in stored
 
 

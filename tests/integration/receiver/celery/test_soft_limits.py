@@ -16,6 +16,6 @@ async def test_a_soft_limit_reaches_the_task_once(site):  # noqa: F811
     async with project.worker("-c", "1"):
         outcomes = dict(line.split(":") for line in (await project.run(SEND)).splitlines())
     assert outcomes == {
-        **dict.fromkeys(("submit", "statement", "outbox", "value", "pool", "rename"), "SoftTimeLimitExceeded"),
+        **dict.fromkeys(("submit", "statement", "outbox", "value", "pool"), "SoftTimeLimitExceeded"),
         **dict.fromkeys(("handled in once", "handled beside"), "returned"),
     }

@@ -3,12 +3,17 @@
 
 import importlib
 import sys
+from contextvars import Context
+from functools import partial
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
 from sqlalchemy import text
 
+from orbit.runtime.settings import SettingsError
 from receiver import first_time, once
+from receiver.receipts.runs import Run, current_run
 from receiver.testing import run_tasks_sync
 from tests.support.receiver.fixtures.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 
@@ -31,13 +36,17 @@ def deploy(shop, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
 
+    def load(source):
+        monkeypatch.setattr("receiver.receipts.functions._decorated_without_key", {})
+        (tmp_path / f"{module}.py").write_text(source)
+        sys.modules.pop(module, None)
+        importlib.invalidate_caches()
+        return Context().run(importlib.import_module, module)  # a worker imports it outside of any task
+
     def deploy(*versions):
         @shop.task(bind=True, default_retry_delay=0)
         def work(self):
-            (tmp_path / f"{module}.py").write_text(versions[self.request.retries])
-            sys.modules.pop(module, None)
-            importlib.invalidate_caches()
-            importlib.import_module(module).work(sessions.once, self.request.retries)
+            load(versions[self.request.retries]).work(sessions.once)
             if not self.request.retries:
                 raise self.retry()
 
@@ -47,152 +56,130 @@ def deploy(shop, tmp_path, monkeypatch):
     sys.modules.pop(module, None)
 
 
-def version(functions, calls):
+def version(calls, decorated=""):
     """Return a module whose functions each write the first letter of their name."""
-    definitions = [f"def {name}(session): session.add(Word(word='{name[0]}'))" for name in functions.split()]
-    return "\n".join([f"from {Word.__module__} import Word", *definitions, f"def work(once, retries): {calls}"])
+    return f"""
+import receiver
+from {Word.__module__} import Word
+def save(session): session.add(Word(word="s"))
+def store(session): session.add(Word(word="s"))
+def book(session): session.add(Word(word="b"))
+for function in [{decorated}]: receiver.once(function)
+def work(once):
+ {calls}
+"""
+
+
+def answering(call, end="pass"):
+    return f"try: 1 / 0\n except ZeroDivisionError: {call}; {end}"
+
+
+FAILURE = answering("once(save)", "import celery; celery.current_task.retry()")
 
 
 @pytest.mark.parametrize(
-    ("functions", "calls", "state", "rows"),
+    ("before", "after"),
     [
-        pytest.param("save_order book", "once(save_order)", "SUCCEEDED", "s", id="renamed"),
-        pytest.param("save_order book", "once(book)", "NEEDS_REVIEW", "s", id="renamed, and another is called"),
-        pytest.param("book", "once(book)", "NEEDS_REVIEW", "s", id="removed, and another is called"),
-        pytest.param("save book", "once(save, key=1)", "NEEDS_REVIEW", "s", id="key added"),
-        pytest.param("save_order book", "once(save_order, key=1)", "NEEDS_REVIEW", "s", id="renamed with a key"),
-        pytest.param("save book", "once(book, key=1); once(save)", "SUCCEEDED", "bs", id="step added before"),
-        pytest.param("save book", "once(save); once(save, key=1)", "SUCCEEDED", "ss", id="step added after"),
-        pytest.param("store new", "once(store); once(new, key=1)", "SUCCEEDED", "ns", id="renamed, and step added"),
+        pytest.param("once(save)", "once(store)", id="renamed"),
+        pytest.param("once(save)", "once(save, key=1)", id="key added"),
+        pytest.param("once(save)", "once(store, key=1)", id="renamed, and key added"),
+        pytest.param("once(save, key=1)", "once(save)", id="key removed"),
+        pytest.param("once(save, key=1)", "once(store)", id="renamed, and key removed"),
+        pytest.param(FAILURE, answering("once(store)"), id="renamed in except"),
+        pytest.param(FAILURE, answering("once(save, key=1)"), id="key added in except"),
+        pytest.param(answering("once(save, key=1)"), answering("once(save)"), id="key removed in except"),
     ],
 )
-def test_a_committed_function_changes(deploy, functions, calls, state, rows):
-    assert deploy(version("save book", "once(save)"), version(functions, calls)) == (state, rows)
+def test_a_committed_function_changes(deploy, before, after):
+    assert deploy(version(before), version(after)) == ("NEEDS_REVIEW", "s")
 
 
-def test_a_known_function_of_another_module_is_no_new_name(shop, deploy):
-    once(write, session=Sessions("maker", shop.dsn).factory)
-    later = version("", f"import sys; once(sys.modules['{__name__}'].write)")
-    assert deploy(version("save", "once(save)"), later) == ("NEEDS_REVIEW", "s")
+def test_one_of_several_steps_loses_its_key(deploy):
+    before, after = "once(book, key=1); once(save, key=2)", "once(book, key=1); once(save)"
+    assert deploy(version(before), version(after)) == ("NEEDS_REVIEW", "bs")
+
+
+def test_a_key_is_added_while_another_task_still_has_none(deploy):
+    assert deploy(version("once(save)"), version("once(save, key=1)", "save")) == ("NEEDS_REVIEW", "s")
 
 
 @pytest.mark.parametrize(
-    ("first", "second"),
+    ("before", "after", "decorated", "rows"),
     [
-        ("once(save, key=1); once(save)", "once(save, key=2); once(save)"),
-        ("once(save); once(save, key=1)", "once(save, key=1); once(save, key=2)"),
+        pytest.param("once(save)", "once(save); once(save, key=1)", "", "ss", id="step after the function"),
+        pytest.param("once(save)", "once(book, key=1)", "save", "bs", id="step beside a decorated function"),
+        pytest.param("once(save, key=1)", "once(store, key=1); once(book)", "", "bs", id="step renamed"),
+        pytest.param("once(save, key=1)", "once(save, key=2); once(save)", "", "sss", id="other steps"),
+        pytest.param("once(save, key=1)", answering("once(book)"), "", "bs", id="failure before the steps"),
+        pytest.param(FAILURE, "once(book, key=1)", "", "bs", id="step after a failure"),
+        pytest.param(FAILURE, answering("once(book)"), "save", "bs", id="another failure"),
     ],
 )
-def test_a_function_can_be_called_with_and_without_keys(deploy, first, second):
-    assert deploy(version("save", first), version("save", second)) == ("SUCCEEDED", "sss")
+def test_separate_work_runs(deploy, before, after, decorated, rows):
+    assert deploy(version(before), version(after, decorated)) == ("SUCCEEDED", rows)
 
 
-def branches(first, retry):
-    """Return a module whose first attempt and retry make different calls."""
-    return version("save", f"\n if not retries:\n  {first}\n else:\n  {retry}")
+def hiding_its_name(function):
+    return lambda session: function(session)  # noqa: PLW0108
 
 
-@pytest.mark.parametrize(
-    ("first", "retry"),
-    [
-        pytest.param("once(save)", "once(save, key=1)", id="one function"),
-        pytest.param(
-            "once(lambda session: save(session))", "once(lambda session: save(session=session), key=1)", id="lambdas"
-        ),
-    ],
-)
-def test_only_the_retry_has_a_key_in_unchanged_code(deploy, first, retry):
-    assert deploy(branches(first, retry), branches(first, retry)) == ("SUCCEEDED", "ss")
+def write_other(session):
+    session.add(Word(word="o"))
 
 
-def test_unchanged_code_may_move_within_its_file(deploy):
-    code = branches("once(save)", "once(save, key=1)")
-    assert deploy(code, f"import os\n{code}") == ("SUCCEEDED", "ss")
+def apply(function, session):
+    function(session)
 
 
-def test_the_branch_of_the_retry_gains_a_key(deploy):
-    before, after = branches("once(save)", "once(save)"), branches("once(save)", "once(save, key=1)")
-    assert deploy(before, after) == ("NEEDS_REVIEW", "s")
-
-
-def test_a_changed_constant_chooses_the_line_with_a_key(deploy):
-    code = version("save", "\n steps = 1\n if steps < 5:\n  once(save)\n else:\n  once(save, key=1)")
-    assert deploy(code, code.replace("steps = 1", "steps = 9")) == ("NEEDS_REVIEW", "s")
-
-
-def test_a_setting_adds_a_key_to_unchanged_code(deploy):
-    code = version("save", "once(save, **OPTIONS)")
-    assert deploy(f"{code}\nOPTIONS = {{}}", f"{code}\nOPTIONS = {{'key': 1}}") == ("NEEDS_REVIEW", "s")
-
-
-def test_a_helper_of_unchanged_code_gains_a_key(deploy):
-    code = branches("helper(once)", "helper(once)") + "\ndef helper(once):\n once(save)"
-    assert deploy(code, code.replace("once(save)", "once(save, key=1)")) == ("NEEDS_REVIEW", "s")
-
-
-@pytest.mark.parametrize("is_decorated", [False, True])
-def test_a_task_adds_a_key_itself_after_a_crash(shop, is_decorated):
-    sessions = Sessions("maker", shop.dsn)
-    decorated = once(write, session=sessions.factory)
-
-    @shop.task(acks_late=True)
-    def work():
-        if shop.words():
-            return once(write, session=sessions.factory, key=1)()
-        (decorated if is_decorated else once(write, session=sessions.factory))()
-        return crash_first()
-
-    assert (last_state(shop, sessions, work), shop.words()) == ("SUCCEEDED", "ww")
-
-
-def test_alternatives_gain_the_same_key(shop, monkeypatch):
-    sessions = Sessions("maker", shop.dsn)
-
-    @once(session=sessions.factory, key="credit")
-    def open_wallet(session):
+class Writer:
+    def __call__(self, session):
         write(session)
 
-    @shop.task(acks_late=True)
-    def work():
-        if shop.words():
-            return sessions.once(write, key="credit")
-        with monkeypatch.context() as earlier_process:
-            earlier_process.setattr("receiver.receipts.functions._wrapped_without_key", {})
-            sessions.once(open_wallet.__wrapped__)
-        return crash_first()
 
-    assert (last_state(shop, sessions, work), shop.words()) == ("NEEDS_REVIEW", "w")
+class OtherWriter(Writer):
+    pass
 
 
-def test_the_function_of_a_step_can_also_record_a_failure(shop):
-    sessions = Sessions("maker", shop.dsn)
-
-    @shop.task(bind=True, default_retry_delay=0)
-    def work(self):
-        try:
-            sessions.once(write, key=shop.words()[0])
-        except IndexError:
-            sessions.once(write)
-            self.retry()
-
-    assert (last_state(shop, sessions, work), shop.words()) == ("SUCCEEDED", "ww")
-
-
-def test_a_whole_task_is_divided_into_steps(shop):
+@pytest.mark.parametrize("is_same", [False, True])
+@pytest.mark.parametrize(
+    "make",
+    [
+        pytest.param(lambda is_first: hiding_its_name(write if is_first else write_other), id="closure"),
+        pytest.param(lambda is_first: partial(apply, write if is_first else write_other), id="partial"),
+        pytest.param(lambda is_first: Writer() if is_first else OtherWriter(), id="object"),
+        pytest.param(lambda is_first: (Writer() if is_first else OtherWriter()).__call__, id="method"),
+    ],
+)
+def test_functions_with_one_name_are_told_apart(shop, make, is_same):
     sessions = Sessions("maker", shop.dsn)
 
     @shop.task(acks_late=True)
     def work():
-        if shop.words():
-            return sessions.once(write, key=1)
-        sessions.once(write)
-        shop.sql("DELETE FROM receiver_receipts WHERE step LIKE '-%'")  # a whole task's receipt has no note
-        return crash_first()
+        sessions.once(make(is_same or not shop.words()))
+        crash_first()
 
-    assert (last_state(shop, sessions, work), shop.words()) == ("NEEDS_REVIEW", "w")
+    assert (last_state(shop, sessions, work), shop.words()) == ("SUCCEEDED" if is_same else "NEEDS_REVIEW", "w")
 
 
-def test_first_time_gains_a_key(shop):
+@pytest.mark.parametrize("is_whole_first", [False, True])
+@pytest.mark.parametrize("key", [{}, {"key": 1}])
+def test_once_moves_between_the_whole_task_and_its_parts(shop, key, is_whole_first):
+    sessions = Sessions("maker", shop.dsn)
+
+    @shop.task(acks_late=True)
+    def work():
+        current_run().is_wholly_in_once = is_whole = is_whole_first != bool(shop.words())
+        sessions.once(write_other) if is_whole else sessions.once(write, **key)
+        crash_first()
+
+    assert (last_state(shop, sessions, work), shop.words()) == ("NEEDS_REVIEW", "o" if is_whole_first else "w")
+
+
+@pytest.mark.parametrize("knows_database", [False, True])
+@pytest.mark.parametrize(("before", "after"), [({}, {"key": 1}), ({"key": 1}, {})])
+def test_first_time_gains_or_loses_a_key(shop, monkeypatch, before, after, knows_database):
+    if not knows_database:
+        monkeypatch.setattr(Run, "own_connections", Mock(side_effect=SettingsError("no DSN")))
     sessions = Sessions("async", shop.dsn)
 
     async def save(**options):
@@ -202,19 +189,19 @@ def test_first_time_gains_a_key(shop):
 
     @shop.task(acks_late=True)
     def work():
-        sessions.run(save(key=1) if shop.words() else save())
+        sessions.run(save(**after if shop.words() else before))
         crash_first()
 
     assert (last_state(shop, sessions, work), shop.words()) == ("NEEDS_REVIEW", "w")
 
 
-def test_another_line_of_first_time_has_gained_no_key(shop):
+def test_first_time_with_a_key_follows_one_without(shop):
     sessions = Sessions("maker", shop.dsn)
 
     @shop.task(acks_late=True)
     def work():
         with sessions.factory.begin() as session:
-            if not shop.words() and first_time(session):
+            if first_time(session):
                 write(session)
         crash_first()
         with sessions.factory.begin() as session:

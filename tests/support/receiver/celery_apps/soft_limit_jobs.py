@@ -3,12 +3,9 @@
 import asyncio
 import math
 import os
-import sys
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from types import SimpleNamespace
-from unittest.mock import patch
 
 from celery import Celery
 from celery.exceptions import SoftTimeLimitExceeded
@@ -18,7 +15,6 @@ from sqlalchemy.orm import sessionmaker
 from orbit.sdk.runner.current import ATTEMPT, reraising_interruption
 from orbit.sdk.runner.processes.limits import OwnLimits
 from receiver import App, once, outbox
-from receiver.receipts.functions import is_gone
 
 app = Celery("limited", broker_transport="receiver.celery:Transport", result_backend="receiver.celery:Backend")
 
@@ -52,11 +48,6 @@ def call_once(function=lambda session: None, expires_in=None):
     once(function, session=sessionmaker(engine))()
 
 
-def look_for_a_function():
-    with patch.object(sys, "meta_path", [SimpleNamespace(find_spec=expire), *sys.meta_path]):
-        is_gone("removed_module:credit")
-
-
 def handle_the_limit(session):
     with suppress(SoftTimeLimitExceeded):
         expire()
@@ -79,7 +70,6 @@ CALLS = {
     "outbox": lambda: outbox.task("other", Slow(), key="key"),
     "value": lambda: call_once(lambda session: Slow()),
     "pool": lambda: call_once(expires_in="reset"),
-    "rename": look_for_a_function,
     "handled in once": lambda: call_once(handle_the_limit),
     "handled beside": lambda: asyncio.run(handle_beside_a_call()),
 }
