@@ -6,31 +6,23 @@ called. Each async hook is safe to cancel.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
-    from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient
     from receiver.core.command.check import Check
     from receiver.core.consume.services import Services
     from receiver.core.observe.survey import Examination, Survey
     from receiver.core.observe.unanswered import Unanswered
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.restore.checks import ReplayCheck
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
     from receiver.core.setup.misspelt import IgnoredSetting
-
-
-class ReplayCheck(Protocol):
-    async def __call__(self, events: Sequence[Event], *, is_their_turn: bool) -> int:
-        """Return by how many the tasks that it holds for an operator have grown.
-
-        `is_their_turn` says that the replay has stored all earlier results.
-        """
 
 
 class Project(NamedTuple):

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient
     from receiver.core.consume.services import Services
-    from receiver.core.feature import ReplayCheck
     from receiver.core.observe.survey import Examination
     from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.restore.checks import ReplayCheck
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
 

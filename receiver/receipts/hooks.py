@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
     from receiver.core.command.check import Check
-    from receiver.core.feature import ReplayCheck
+    from receiver.core.restore.checks import ReplayCheck
     from receiver.core.retention.cleaner import Cleaner
     from receiver.core.settings import ConsumeSettings
 

@@ -68,10 +68,10 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.http.replay import ReplayEntry, ReplayPage
     from orbit.sdk import OrbitClient
-    from receiver.core.feature import ReplayCheck
     from receiver.core.handler.mistakes import Mistakes
     from receiver.core.handler.scope import CallScope
     from receiver.core.handler.transaction import OnResult
+    from receiver.core.restore.checks import ReplayCheck
     from receiver.core.settings import ConsumeSettings
     from receiver.core.setup.admission import Admission
 
