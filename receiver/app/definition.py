@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient, RunnerCounts
-    from orbit.sdk import Task as OrbitTask
     from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.core.handler.router import FollowUpWriter
     from receiver.outbox.request import Options
@@ -109,7 +108,8 @@ class App(Router, WorkerRunner):
         self._registry.wanted = self._serves_capability
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
-        self._replay_handlers: dict[Capability, RegisteredHandler] = {}
+        self.replay_handlers: dict[Capability, RegisteredHandler] = {}
+        """What a replay may call to write a task's lost rows again. Not for applications."""
         self._resubmissions: dict[tuple[str | None, str], UserFunction] = {}
         """The result functions for hand-backs, by name and versions."""
         self.has_exactly_once = False
@@ -215,16 +215,17 @@ class App(Router, WorkerRunner):
     def _define(self, name: str, function: Callable[..., Any], options: TaskOptions) -> Task[Any, Any, Any]:
         task: Task[Any, Any, Any] = Task(self, name, function, options)
 
-        resubmission = UserFunction(partial(exactly_once.resubmit, task._defaults))  # noqa: SLF001 - hidden from users only
         self.has_exactly_once |= task.exactly_once
 
         def add(handler: RegisteredHandler) -> None:
             self.add_handler(handler, task.queue_name)
             capability = handler.capability
-            # Also without the option, which a deploy may have removed since the task was handed back.
-            self.add_resubmission(name, f"{capability.handler_version} {capability.payload_version}", resubmission)
             if task.exactly_once:
-                self.add_replay_handler(handler)
+                self.replay_handlers[capability] = handler
+            # Also without the option, which a deploy may have removed since the task was handed back.
+            resubmit = partial(exactly_once.resubmit, self.replay_handlers.get(capability), task._defaults)  # noqa: SLF001
+            versions = f"{capability.handler_version} {capability.payload_version}"
+            self.add_resubmission(name, versions, UserFunction(resubmit))
 
         add(task.handler)
         # Encrypted calls have a handler version that names their encryption key, so each key needs its own
@@ -271,16 +272,6 @@ class App(Router, WorkerRunner):
     def add_resubmission(self, name: str, versions: str, function: UserFunction) -> None:
         """Register the result function for a task's hand-backs. Not for applications."""
         self._resubmissions[name, versions] = function
-
-    def add_replay_handler(self, handler: RegisteredHandler) -> None:
-        """Register what a replay may call to write a task's lost rows again. Not for applications."""
-        self._replay_handlers[handler.capability] = handler
-
-    def handler_for_replay(self, task: OrbitTask) -> RegisteredHandler | None:
-        """Return what `add_replay_handler` has registered for this task, if anything. Not for applications."""
-        return self._replay_handlers.get(
-            Capability(handler=task.handler, handler_version=task.handler_version, payload_version=task.payload_version)
-        )
 
     def _function_for(self, event: Event) -> UserFunction | None:
         """Return the function to call for a result event, or None if the event is only stored.

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit.protocol.events.event import Event
+    from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.core.handler.transaction import Transaction
     from receiver.outbox.request import Options
 
@@ -59,11 +60,11 @@ def check_database() -> None:
     connections.check_database()
 
 
-async def resubmit(defaults: Options, tx: Transaction, event: Event) -> None:
+async def resubmit(in_replay: RegisteredHandler | None, defaults: Options, tx: Transaction, event: Event) -> None:
     """The result function for a hand-back. Safe to cancel."""
     from receiver.exactly_once import resubmission
 
-    await resubmission.resubmit(defaults, tx, event)
+    await resubmission.resubmit(in_replay, defaults, tx, event)
 
 
 def _with_signature_of(function: Callable[..., Any], wrapper: Callable[..., Any]) -> Callable[..., Any]:

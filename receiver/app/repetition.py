@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextvars import copy_context
+from contextlib import suppress
+from contextvars import Context
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.json import strict
@@ -24,45 +25,51 @@ from receiver.app.once import TASK_DSN
 from receiver.core.handler.origin import REPLAYED_TASK
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from orbit.mysql.dsn import DSN
     from orbit.protocol.events.event import Event
-    from orbit.sdk import Task
     from orbit.sdk.runner.handlers import RegisteredHandler
 
 _LIMITS: Final = Limits()
 
 
-async def repeat_attempt(handler: RegisteredHandler, task: Task, event: Event, dsn: DSN) -> None:
-    """Run a handler for the attempt of this success, and log its exception. Only the receipt tells if it has committed.
+async def repeat_attempt(
+    handler: RegisteredHandler,
+    payload_json: bytes,
+    event: Event,
+    *,
+    labels: Mapping[str, str],
+    dsn: DSN,
+    timeout_s: float,
+) -> bool:
+    """Run a handler for the attempt of this success, and return whether its rows are committed. An exception is logged.
 
     Safe to cancel: the function can then no longer commit, although its thread goes on.
     """
-    timeout_s = task.retry.attempt_timeout_ms / 1000
-    labels = task.labels or {}
     context = TaskContext(
-        task_id=task.task_id,
+        task_id=event.task_id,
         attempt_id=event.attempt_id or "",
         attempt_number=1,
         max_attempts=1,
         deadline=time.monotonic() + timeout_s,
         key=labels.get(RERUN_LABEL, event.key),
-        labels=labels,
+        labels=dict(labels),
     )
-    payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
-    attempt = RunningAttempt(handler, payload, context, task.queue_id)
+    payload = strict.parse(payload_json, max_bytes=_LIMITS.payload_bytes)
+    attempt = RunningAttempt(handler, payload, context, event.queue_id)
     ended, threads = asyncio.Event(), Threads(1)
 
     def start() -> Call:
         TASK_DSN.set(dsn)
-        REPLAYED_TASK.set(task.task_id)
+        REPLAYED_TASK.set(event.task_id)
         return Call(handler, payload, context, threads=threads, limits=_LIMITS, ended=ended.set, attempt=attempt)
 
-    call = copy_context().run(start)
+    call = Context().run(start)  # an empty one, so that the task does not count as a part of its caller
     try:
-        with idle():
+        with idle(), suppress(TimeoutError):
             await asyncio.wait_for(ended.wait(), timeout_s)
-    except TimeoutError:
-        pass
     finally:
         call.stop(StopReason.DEADLINE)
         threads.close()
+    return attempt.receipts is not None

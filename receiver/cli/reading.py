@@ -72,7 +72,7 @@ def status() -> None:
     Lost results: the command looks for Orbit's acknowledged events in the inbox. Orbit has deleted those up to
     `not_compared_until`, and only remembers the newest of them, so earlier losses cannot be detected.
 
-    Tasks: `tasks_failed` counts failures, including tasks with exactly_once. `tasks_not_started` counts tasks that
+    Tasks: `tasks_failed` counts failures. `tasks_not_started` counts tasks that
     failed while waiting for a worker, and `tasks_needing_review` those with an unknown outcome. All three leave out
     tasks that were retried. Reviews and unstarted tasks do not affect the exit code, and counting them needs
     tasks:read. The fields `outbox_…` count tasks that have not reached Orbit yet, up to 1,000.
@@ -112,7 +112,7 @@ def status() -> None:
 def tasks() -> None:
     """List the tasks that need an operator.
 
-    These need a review, are held by a failed or missing dependency, or have failed, including tasks with exactly_once.
+    These need a review, are held by a failed or missing dependency, or have failed.
     A task and its retries share one line, with the state that the dashboard shows. The newest come first.
 
     Repeat --state, --name or --queue to list the tasks of each value in turn. Commas also separate names and queues.

@@ -8,8 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.http.tasks import LABELS_MAX
-from receiver.core.handler.guard import NotAllowed
-from receiver.core.handler.origin import ORIGIN, REPLAYED_TASK, Origin
+from receiver.core.handler.origin import ORIGIN, Origin
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -18,25 +17,19 @@ if TYPE_CHECKING:
 
 _ORIGIN_LABEL: Final = "handed_back"
 """Has the hand-back's `Origin`. If its function has run before a restore, the keys of its tasks follow from that."""
-_NO_ROOM: Final = (
-    f"a replay cannot run this exactly_once task again, because it has {LABELS_MAX} labels; put its rows back by hand,"
-    " and discard this result"
-)
+
+
+def origin_label() -> dict[str, str]:
+    """Return the label for a run that stands for a hand-back. Call it in the hand-back's result function."""
+    origin = ORIGIN.get()
+    assert origin is not None
+    return {_ORIGIN_LABEL: f"{origin.reader} {origin.event_id}"}
 
 
 def with_origin_label(labels: Mapping[str, str]) -> dict[str, str]:
-    """Return the labels for a task that is submitted again. Raises NotAllowed.
-
-    Call it in the result function of the task's hand-back.
-    """
-    origin = ORIGIN.get()
-    assert origin is not None
-    with_origin = {**labels, _ORIGIN_LABEL: f"{origin.reader} {origin.event_id}"}
-    if len(with_origin) <= LABELS_MAX:
-        return with_origin
-    if REPLAYED_TASK.get() is not None:
-        raise NotAllowed(_NO_ROOM)
-    return dict(labels)
+    """Add that label if there is room. Without it, a replay holds the tasks that this one sends, for an operator."""
+    with_origin = {**labels, **origin_label()}
+    return with_origin if len(with_origin) <= LABELS_MAX else dict(labels)
 
 
 def origin_of(run: Run) -> Origin:

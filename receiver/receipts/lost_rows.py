@@ -22,6 +22,7 @@ from msgspec import UNSET
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.receipts import RERUN_LABEL, claimed_in
+from orbit.protocol.worker.frames import Capability
 from orbit.sdk import HTTPError, InvalidRequest, RecoverySafety
 from orbit.sdk.http.waiting import patiently
 from receiver import features
@@ -80,10 +81,15 @@ class LostRows:
         return len(self._held) - held_before
 
     async def _writes_rows_again(self, task: Task, event: Event) -> bool:
-        if self._app is None or (handler := self._app.handler_for_replay(task)) is None:
+        capability = Capability(
+            handler=task.handler, handler_version=task.handler_version, payload_version=task.payload_version
+        )
+        if self._app is None or (handler := self._app.replay_handlers.get(capability)) is None:
             return False
-        await repeat_attempt(handler, task, event, self._settings.dsn)
-        return not await self._lacks_receipts(event)
+        timeout_s = task.retry.attempt_timeout_ms / 1000
+        return await repeat_attempt(
+            handler, bytes(task.payload), event, labels=event.labels, dsn=self._settings.dsn, timeout_s=timeout_s
+        )
 
     async def _discard_rerun(self, event: Event) -> None:
         """This replay or an earlier one may have held it before the result's turn."""

@@ -12,12 +12,13 @@ from msgspec import Raw
 
 from orbit.protocol.limits import Limits
 from orbit.runtime.logs import get_logger
-from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
+from orbit.sdk.runner.handlers import TaskContext, WorkerFailure, register
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.celery import backend
 from receiver.celery.messages import concurrency, encrypted
 from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
+    PAYLOAD_VERSION,
     build_copy,
     find_exactly_once_task,
     parse_and_decrypt_message,
@@ -101,6 +102,14 @@ class Handlers:
 
         Like a requeued message, the new task inherits the lineage, and with it the receipts and next steps.
         """
+        from receiver.exactly_once.resubmission import repeat_in_replay  # it needs SQLAlchemy
+
+        was_repeated = await repeat_in_replay(
+            register(self.repeat, event.handler or "", "v1", PAYLOAD_VERSION), tx, event
+        )
+        # With our result backend, the restore has also lost the task's state, which only a worker can store again.
+        if was_repeated and hand_backs.handed_back_versions(event) != hand_backs.CELERY_WITH_END:
+            return
         message = parse_and_decrypt_message(hand_backs.handed_back_payload(event))
         submission = build_copy(self._celery, message, event.key or event.task_id, include_nested=self._has_backend)
         labels = with_origin_label(submission.options.get("labels") or {})

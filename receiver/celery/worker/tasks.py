@@ -57,6 +57,7 @@ from receiver.core.handler.router import STATES, Router
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
+    from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.app.definition import App
     from receiver.core.handler.transaction import Transaction
 
@@ -139,8 +140,12 @@ class TaskRegistrar:
     def _add_task_handler(self, name: str, version: str, queue: str) -> None:
         self._add_handler(self._handlers.run, name, version, queue)
         in_replay = register(self._handlers.repeat, name, version, PAYLOAD_VERSION)
-        self._app.add_replay_handler(in_replay)
-        self._app.for_each_key(lambda key_id: self._app.add_replay_handler(handler_for_key(in_replay, key_id)))
+
+        def add(handler: RegisteredHandler) -> None:
+            self._app.replay_handlers[handler.capability] = handler
+
+        add(in_replay)
+        self._app.for_each_key(lambda key_id: add(handler_for_key(in_replay, key_id)))
 
     def _add_resubmission(self, name: str) -> None:
         for tag in hand_backs.CELERY_BODIES:

@@ -19,8 +19,10 @@ from orbit.protocol import marker
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
+CELERY_WITH_END: Final = "celery-body"
+"""The tag if the task's state and next steps were to commit with its body, for our result backend."""
 CELERY_ENCRYPTED: Final = "celery-encrypted"
-CELERY_BODIES: Final = ("celery", "celery-body", CELERY_ENCRYPTED)
+CELERY_BODIES: Final = ("celery", CELERY_WITH_END, CELERY_ENCRYPTED)
 
 
 class _HandedBack(msgspec.Struct):
