@@ -24,8 +24,8 @@ from orbit.protocol.errors import InvalidValue, ProtocolError
 from orbit.protocol.json.strict import parse
 from orbit.protocol.json.values import Secret, parse_counter
 from orbit.protocol.schemas import events_schema, worker_schema
+from orbit.protocol.session.body import Body
 from orbit.protocol.session.machine import ClientSession, ServerSession
-from orbit.protocol.session.vocabulary import Body
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.assignment import AssignedTask
 from orbit.protocol.worker.attempt import Attempt, Finish, Outcome

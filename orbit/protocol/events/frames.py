@@ -11,15 +11,14 @@
 
 After a capacity with `set_bytes`, `event.deliver` can have a `DeliverySet`. `Refusals` answer a `SetAck`.
 
-`parse` reads an untrusted body and raises `InvalidValue` with the path of the wrong member. `to_body` returns the form
-for the wire. Unknown members are refused unless `lenient` is true. The SDK sets it, because the server may be newer.
+`session.body` says how the fields of a body are read and written.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final, Self
+from typing import Annotated, Final
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.events.delays import MEMBERS, Delay
@@ -27,9 +26,8 @@ from orbit.protocol.events.leases import Delivery as Delivery  # noqa: PLC0414 -
 from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.leases import Proof as Proof  # noqa: PLC0414
 from orbit.protocol.events.verdicts import BATCH_MAX, Disposition, Refusals, Verdicts
-from orbit.protocol.json.members import read_flag, read_list, read_object
-from orbit.protocol.json.strict import as_int
-from orbit.protocol.json.values import COUNT_MAX, format_time, parse_counter, parse_id, parse_time
+from orbit.protocol.json.values import COUNT_MAX
+from orbit.protocol.session.body import COUNTER, ID, INLINE, REQUIRED, Body, Items, Member, Members, integer
 from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabulary
 from orbit.protocol.version import parse_version
 
@@ -40,226 +38,89 @@ RENEWABLE_MAX_S: Final = 86_400
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Held:
+class Held(Body):
     """Identifies one lease of one delivery, without its secret."""
 
-    delivery_id: str
-    epoch: int
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"delivery_id", "epoch"}), lenient=lenient)
-        return cls(
-            delivery_id=parse_id(members["delivery_id"], f"{path}.delivery_id"),
-            epoch=parse_counter(members["epoch"], f"{path}.epoch"),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        return {"delivery_id": self.delivery_id, "epoch": str(self.epoch)}
+    delivery_id: Annotated[str, ID]
+    epoch: Annotated[int, COUNTER]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hello:
+class Hello(Body):
     """The consumer and its subscription. `consumer_id` identifies a running consumer and stays the same on reconnect.
 
     `held` lists all leases that the consumer has and that have no verdict yet. Orbit takes back all other
     deliveries that it gave to this consumer. With None, it takes nothing back.
     """
 
-    subscription_id: str
-    consumer_id: str
-    held: tuple[Held, ...] | None = None
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        required, optional = frozenset({"subscription_id", "consumer_id"}), frozenset({"held"})
-        members = read_object(body, path, required, optional, lenient=lenient)
-        held: tuple[Held, ...] | None = None
-        if "held" in members:
-            held = read_list(members["held"], f"{path}.held", Held.parse, most=CAPACITY_MAX, least=0)
-        return cls(
-            subscription_id=parse_id(members["subscription_id"], f"{path}.subscription_id"),
-            consumer_id=parse_id(members["consumer_id"], f"{path}.consumer_id"),
-            held=held,
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        body: dict[str, Any] = {"subscription_id": self.subscription_id, "consumer_id": self.consumer_id}
-        if self.held is not None:
-            body["held"] = [held.to_body() for held in self.held]
-        return body
+    subscription_id: Annotated[str, ID]
+    consumer_id: Annotated[str, ID]
+    held: Annotated[tuple[Held, ...] | None, Items(0, CAPACITY_MAX)] = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Welcome:
+class Welcome(Body):
     """The state of the session: the answer to the hello (without a confirmed capacity) and to every capacity.
 
     `version` is the node's release. `renewable_s` is the longest time for which one lease can last with all its
     renewals. `sets` says that the node knows sets, and `delays` that it knows releases with a delay.
     """
 
-    subscription_id: str
-    queue_id: str
+    subscription_id: Annotated[str, ID]
+    queue_id: Annotated[str, ID]
     server_time: datetime
-    sequence: int | None = None
-    capacity: int = 0
-    renewable_s: int | None = None
+    sequence: Annotated[int | None, COUNTER] = None
+    capacity: Annotated[int, integer(0, CAPACITY_MAX), REQUIRED] = 0
+    renewable_s: Annotated[int | None, integer(1, RENEWABLE_MAX_S)] = None
     sets: bool = False
     delays: bool = False
-    version: str | None = None
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        required = frozenset({"subscription_id", "queue_id", "server_time", "capacity"})
-        optional = frozenset({"sequence", "renewable_s", "sets", "delays", "version"})
-        members = read_object(body, path, required, optional, lenient=lenient)
-        renewable_s = None
-        if "renewable_s" in members:
-            renewable_s = as_int(members["renewable_s"], f"{path}.renewable_s", 1, RENEWABLE_MAX_S)
-        sequence = members.get("sequence")
-        return cls(
-            subscription_id=parse_id(members["subscription_id"], f"{path}.subscription_id"),
-            queue_id=parse_id(members["queue_id"], f"{path}.queue_id"),
-            server_time=parse_time(members["server_time"], f"{path}.server_time"),
-            sequence=parse_counter(sequence, f"{path}.sequence") if "sequence" in members else None,
-            capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
-            renewable_s=renewable_s,
-            sets=read_flag(members.get("sets", False), f"{path}.sets"),
-            delays=read_flag(members.get("delays", False), f"{path}.delays"),
-            version=parse_version(members["version"], f"{path}.version") if "version" in members else None,
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        body: dict[str, Any] = {
-            "subscription_id": self.subscription_id,
-            "queue_id": self.queue_id,
-            "server_time": format_time(self.server_time),
-            "capacity": self.capacity,
-        }
-        if self.sequence is not None:
-            body["sequence"] = str(self.sequence)
-        if self.renewable_s is not None:
-            body["renewable_s"] = self.renewable_s
-        if self.sets:
-            body["sets"] = True
-        if self.delays:
-            body["delays"] = True
-        if self.version is not None:
-            body["version"] = self.version
-        return body
+    version: Annotated[str | None, Member(parse_version)] = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Capacity:
+class Capacity(Body):
     """The maximum number of deliveries that the consumer holds in total. With zero, it gets no new ones.
 
     `sequence` starts at 1 on each connection and grows. The same sequence must always have the same capacity.
     With `set_bytes`, the consumer takes sets, and gets no more while it holds so many bytes of events.
     """
 
-    sequence: int
-    capacity: int
-    set_bytes: int = 0
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(
-            body, path, frozenset({"sequence", "capacity"}), frozenset({"set_bytes"}), lenient=lenient
-        )
-        return cls(
-            sequence=parse_counter(members["sequence"], f"{path}.sequence"),
-            capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
-            set_bytes=as_int(members.get("set_bytes", 0), f"{path}.set_bytes", 0, COUNT_MAX),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        body = {"sequence": str(self.sequence), "capacity": self.capacity}
-        return body | {"set_bytes": self.set_bytes} if self.set_bytes else body
+    sequence: Annotated[int, COUNTER]
+    capacity: Annotated[int, integer(0, CAPACITY_MAX)]
+    set_bytes: Annotated[int, integer(0, COUNT_MAX)] = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ack:
+class Ack(Body):
     """The consumer has committed its work for these deliveries."""
 
-    deliveries: tuple[Proof, ...]
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"deliveries"}), lenient=lenient)
-        return cls(deliveries=read_list(members["deliveries"], f"{path}.deliveries", Proof.parse, most=BATCH_MAX))
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        return {"deliveries": [proof.to_body() for proof in self.deliveries]}
+    deliveries: Annotated[tuple[Proof, ...], Items(1, BATCH_MAX)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Released:
+class Released(Body):
     """One delivery that is given back. With `started=False` it loses no attempt, with `started=True` it does.
 
     Without a `delay`, it comes again at once if it was not started, and otherwise when its lease ends.
     """
 
-    proof: Proof
+    proof: Annotated[Proof, INLINE]
     started: bool
-    delay: Delay | None = None
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        names = frozenset({"delivery_id", "epoch", "lease_secret", "started"})
-        members = read_object(body, path, names, MEMBERS, lenient=lenient)
-        return cls(
-            proof=Proof.parse({name: members[name] for name in names if name != "started"}, path),
-            started=read_flag(members["started"], f"{path}.started"),
-            delay=Delay.of_members(members, path),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        return {**self.proof.to_body(), "started": self.started, **(self.delay.to_members() if self.delay else {})}
+    delay: Annotated[Delay | None, Members(Delay.of_members, Delay.to_members, MEMBERS)] = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Release:
+class Release(Body):
     """These deliveries will not be acknowledged with their current lease."""
 
-    deliveries: tuple[Released, ...]
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"deliveries"}), lenient=lenient)
-        return cls(deliveries=read_list(members["deliveries"], f"{path}.deliveries", Released.parse, most=BATCH_MAX))
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        return {"deliveries": [delivery.to_body() for delivery in self.deliveries]}
+    deliveries: Annotated[tuple[Released, ...], Items(1, BATCH_MAX)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Renew:
+class Renew(Body):
     """The consumer still works on these deliveries, and needs their leases for longer."""
 
-    deliveries: tuple[Proof, ...]
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        return cls(deliveries=Ack.parse(body, path, lenient=lenient).deliveries)
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        return {"deliveries": [proof.to_body() for proof in self.deliveries]}
+    deliveries: Annotated[tuple[Proof, ...], Items(1, BATCH_MAX)]
 
 
 def _check_welcome(hello: Hello, welcome: Welcome) -> None:

@@ -1,10 +1,14 @@
-"""Leased deliveries and their proofs on the wire: each by itself, or as sets that share a secret."""
+"""Leased deliveries and their proofs on the wire: each by itself, or as sets that share a secret.
+
+`Delivery`, `DeliverySet` and `SetAck` are read and written by their own methods, because the wire groups their values
+differently: it has a secret once for many deliveries, and keeps each event apart from its lease.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final, Self
+from typing import Annotated, Any, Final, Self
 
 import msgspec
 
@@ -13,6 +17,7 @@ from orbit.protocol.events.verdicts import SET_MAX
 from orbit.protocol.json.members import read_flag, read_list, read_object
 from orbit.protocol.json.strict import as_int
 from orbit.protocol.json.values import COUNT_MAX, Secret, format_time, parse_counter, parse_id, parse_time
+from orbit.protocol.session.body import COUNTER, ID, Body
 from orbit.protocol.trace import MEMBERS, TraceContext
 
 _SHARED: Final = frozenset({"lease_secret", "lease_until", "server_time"})
@@ -22,34 +27,16 @@ _OPTIONAL: Final = MEMBERS | {"given_back"}
 
 # There are several of these for each event, and a frozen dataclass takes four times as long to make.
 @dataclass(slots=True, kw_only=True, unsafe_hash=True)
-class Proof:
+class Proof(Body):
     """Proves that the sender has a lease of a delivery. The secret does not appear in repr."""
 
-    delivery_id: str
-    epoch: int
+    delivery_id: Annotated[str, ID]
+    epoch: Annotated[int, COUNTER]
     lease_secret: Secret = field(repr=False)
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"delivery_id", "epoch", "lease_secret"}), lenient=lenient)
-        return cls(
-            delivery_id=parse_id(members["delivery_id"], f"{path}.delivery_id"),
-            epoch=parse_counter(members["epoch"], f"{path}.epoch"),
-            lease_secret=Secret.parse(members["lease_secret"], f"{path}.lease_secret"),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire, with the secret."""
-        return {
-            "delivery_id": self.delivery_id,
-            "epoch": str(self.epoch),
-            "lease_secret": self.lease_secret.reveal(),
-        }
 
 
 @dataclass(slots=True, kw_only=True)
-class Delivery:
+class Delivery(Body):
     """One leased delivery of one event.
 
     `event` is a JSON object that is not checked here, because an invalid event must only fail its own delivery, not the
@@ -82,7 +69,7 @@ class Delivery:
 
 
 @dataclass(frozen=True, slots=True)
-class DeliverySet:
+class DeliverySet(Body):
     """Deliveries that were leased together, with the same secret and times.
 
     The events have a list of their own. One level deeper, the deepest results would not be allowed in a frame.
@@ -113,7 +100,7 @@ class DeliverySet:
 
 
 @dataclass(frozen=True, slots=True)
-class SetAck:
+class SetAck(Body):
     """The consumer has committed its work for these deliveries, which may be parts of several sets."""
 
     deliveries: tuple[Proof, ...]

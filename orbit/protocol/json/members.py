@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime
 from enum import StrEnum
+from functools import cache
 from typing import Any, TypeVar
 
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.values import format_time, parse_time
 
 T = TypeVar("T")
 E = TypeVar("E", bound=StrEnum)
@@ -23,11 +22,9 @@ def read_object(
     """
     if not isinstance(value, dict):
         raise InvalidValue(path, "must be an object")
-    if value.keys() == required:
-        return value
-    for name in sorted(required - value.keys()):
-        raise InvalidValue(f"{path}.{name}", "is required")
-    if not lenient and value.keys() - required - optional:
+    if not value.keys() >= required:
+        raise InvalidValue(f"{path}.{min(required - value.keys())}", "is required")
+    if not lenient and len(value) > len(required) and value.keys() - required - optional:
         # Do not include the member's name, because it is text from the sender.
         raise InvalidValue(path, "has a member that is not declared")
     return value
@@ -39,7 +36,7 @@ def read_list(
     """Read a list of `least` to `most` items with `item(value, path)`. Raises InvalidValue."""
     if not isinstance(value, list) or not least <= len(value) <= most:
         raise InvalidValue(path, f"must be a list of {least} to {most} items")
-    return tuple(item(element, f"{path}[{index}]") for index, element in enumerate(value))
+    return tuple([item(element, f"{path}[{index}]") for index, element in enumerate(value)])
 
 
 def read_flag(value: object, path: str) -> bool:
@@ -58,17 +55,12 @@ def read_text(value: object, path: str, *, most: int, least: int = 1) -> str:
 
 def read_word(kind: type[E], value: object, path: str) -> E:
     """Read a member of an enum. Raises InvalidValue."""
-    if not isinstance(value, str) or value not in kind.__members__.values():
+    word: E | None = _words(kind).get(value) if isinstance(value, str) else None
+    if word is None:
         raise InvalidValue(path, "must be one of " + ", ".join(kind))
-    return kind(value)
+    return word
 
 
-def optional_time(members: dict[str, Any], name: str, path: str) -> datetime | None:
-    """Read the time `name` of the object at `path`, or None if it is absent. Raises InvalidValue."""
-    return parse_time(members[name], f"{path}.{name}") if name in members else None
-
-
-def put_time(body: dict[str, Any], name: str, moment: datetime | None) -> None:
-    """Write a time into `body`, unless it is None."""
-    if moment is not None:
-        body[name] = format_time(moment)
+@cache
+def _words(kind: type[StrEnum]) -> dict[str, Any]:
+    return {word.value: word for word in kind}

@@ -169,6 +169,8 @@ def as_int(value: object, path: str, minimum: int, maximum: int) -> int:
     An int is also accepted, so that senders can check their bodies with the same functions. Raise InvalidValue for
     anything else, or if the value is not between `minimum` and `maximum`.
     """
+    if type(value) is int and minimum <= value <= maximum:
+        return value
     number: int | None = None
     # 20 characters are enough for any 64-bit integer. Do not call int() with longer text, because its time is not
     # linear.

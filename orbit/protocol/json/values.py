@@ -21,7 +21,8 @@ from orbit.protocol.errors import InvalidValue
 
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 _COUNTER: Final = re.compile(r"[1-9][0-9]{0,19}")
-_SECRET: Final = re.compile(r"[A-Za-z0-9_-]{43}")
+# The last of the 43 base64url characters of a secret only has four significant bits. The other two must be zero.
+_SECRET: Final = re.compile(r"[A-Za-z0-9_-]{42}[AEIMQUYcgkosw048]")
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 KEY_PATTERN: Final = "[!-~]{1,128}"
 """The regular expression for keys that users choose. It must match the whole key."""
@@ -35,8 +36,6 @@ _ANY_TIME: Final = re.compile(
 COUNTER_MAX: Final = 2**64 - 1
 COUNT_MAX: Final = 2**31 - 1
 """The maximum for JSON integers in messages. Larger numbers are sent as counters."""
-# The last of the 43 base64url characters of a secret only has four significant bits. The other two must be zero.
-_SECRET_LAST: Final = frozenset("AEIMQUYcgkosw048")
 
 
 def new_id() -> str:
@@ -69,9 +68,9 @@ def parse_id(value: object, path: str) -> str:
 
 def parse_counter(value: object, path: str) -> int:
     """Parse a counter (epoch, sequence, version): a decimal string from 1 to 2^64-1 without leading zeros."""
-    if not isinstance(value, str) or _COUNTER.fullmatch(value) is None or int(value) > COUNTER_MAX:
+    if not isinstance(value, str) or _COUNTER.fullmatch(value) is None or (number := int(value)) > COUNTER_MAX:
         raise InvalidValue(path, "must be a decimal string from 1 to 18446744073709551615")
-    return int(value)
+    return number
 
 
 def parse_name(value: object, path: str, *, max_length: int = 64) -> str:
@@ -184,7 +183,7 @@ class Secret:
     @classmethod
     def parse(cls, value: object, path: str) -> Secret:
         """Parse a secret. Raises InvalidValue if its length, its characters or its last character is wrong."""
-        if not isinstance(value, str) or _SECRET.fullmatch(value) is None or value[-1] not in _SECRET_LAST:
+        if not isinstance(value, str) or _SECRET.fullmatch(value) is None:
             raise InvalidValue(path, "must be 43 characters of unpadded base64url")
         return cls(value)
 

@@ -7,6 +7,7 @@ machine      `ClientSession` and `ServerSession`
 ending       what both share: the state, and which frames are allowed
 phases       a connection's phases and their transitions
 frame        the envelope of all messages
+body         reads and writes a body as its fields declare it
 vocabulary   defines a subprotocol as data
 grant        converts a lease into a deadline on the local clock
 """

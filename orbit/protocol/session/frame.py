@@ -52,7 +52,8 @@ class WireError:
     message: str = field(repr=False)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+# Each message makes one on both sides, and a frozen dataclass takes four times as long to make.
+@dataclass(slots=True, kw_only=True)
 class Frame:
     """One message, with either `body` or `error`. A `msgspec.Raw` in the body is inserted unchanged."""
 
@@ -104,8 +105,8 @@ def decode(data: bytes, *, direction: Direction, lenient: bool, limits: Limits) 
     members = strict.parse(data, max_bytes=limits.frame_bytes, max_depth=limits.json_depth)
     if not isinstance(members, dict):
         raise InvalidValue("frame", "must be an object")
-    for missing in sorted(_REQUIRED - members.keys()):
-        raise InvalidValue(missing, "is required")
+    if not members.keys() >= _REQUIRED:
+        raise InvalidValue(min(_REQUIRED - members.keys()), "is required")
     if members["protocol_version"] != PROTOCOL_VERSION:
         raise InvalidValue("protocol_version", f'must be "{PROTOCOL_VERSION}"')
     if not lenient and members.keys() - _DECLARED[direction]:
@@ -113,18 +114,19 @@ def decode(data: bytes, *, direction: Direction, lenient: bool, limits: Limits) 
     name = members["type"]
     if not isinstance(name, str) or _TYPE.fullmatch(name) is None:
         raise InvalidValue("type", "must be a message type such as event.deliver")
-    failed = direction is Direction.SERVER and name == ERROR
-    if failed != ("error" in members and direction is Direction.SERVER):
+    from_server = direction is Direction.SERVER
+    failed = from_server and name == ERROR
+    if failed != ("error" in members and from_server):
         raise InvalidValue("error", "must be present with the type error, and only then")
-    if direction is Direction.SERVER and failed == ("body" in members):
+    if from_server and failed == ("body" in members):
         raise InvalidValue("body", "must be present with every type except error")
     body = members.get("body")
     return Frame(
         type=name,
         message_id=parse_id(members["message_id"], "message_id"),
         session_id=_optional_id(members, "session_id"),
-        reply_to=_optional_id(members, "reply_to") if direction is Direction.SERVER else None,
-        body=body if failed or direction is Direction.CLIENT else _object(body, "body"),
+        reply_to=_optional_id(members, "reply_to") if from_server else None,
+        body=body if failed or not from_server else _object(body, "body"),
         error=_error(members["error"], lenient=lenient) if failed else None,
     )
 

@@ -21,6 +21,7 @@ from typing import Any, Final
 from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.json.values import new_id, parse_id
 from orbit.protocol.limits import Limits
+from orbit.protocol.session.body import Body
 from orbit.protocol.session.ending import (
     CannotSend,
     DuplicateRequest,
@@ -32,7 +33,7 @@ from orbit.protocol.session.ending import (
 )
 from orbit.protocol.session.frame import ACK, ERROR, MESSAGE_LENGTH_MAX, Direction, Frame, WireError, decode, encode
 from orbit.protocol.session.phases import Kind, Phase
-from orbit.protocol.session.vocabulary import Body, Either, Request, Vocabulary
+from orbit.protocol.session.vocabulary import Either, Request, Vocabulary
 
 _SEQUENCE: Final = "body.sequence"
 

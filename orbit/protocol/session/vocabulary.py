@@ -8,20 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol, Self
+from typing import Any
 
-
-class Body(Protocol):
-    """A frame's body: a dataclass that can be read from and written to the wire."""
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        ...
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        ...
+from orbit.protocol.session.body import Body
 
 
 @dataclass(frozen=True, slots=True)

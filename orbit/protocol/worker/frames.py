@@ -13,21 +13,19 @@
 | task.assign     | server    | `Assignment`                  | nothing                   |
 | task.cancel     | server    | `Cancellation`                | nothing                   |
 
-`parse` reads an untrusted body and raises `InvalidValue` with the path of the wrong member. `to_body` returns the form
-for the wire. Unknown members are refused unless `lenient` is true. The SDK sets it, because the server may be newer.
+`session.body` says how the fields of a body are read and written.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final, Self
+from typing import Annotated, Final, Self
 
 from orbit.protocol.errors import InvalidValue
-from orbit.protocol.json.members import read_flag, read_list, read_object, read_text
-from orbit.protocol.json.strict import as_int
-from orbit.protocol.json.values import Secret, format_time, parse_counter, parse_id, parse_name, parse_time
+from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import TEXT_NAME_MAX
+from orbit.protocol.session.body import COUNTER, HANDLER, ID, NAME, Body, Items, Member, integer, text
 from orbit.protocol.session.vocabulary import Either, Pushed, Request, Vocabulary
 from orbit.protocol.version import parse_version
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
@@ -41,101 +39,44 @@ CAPACITY_MAX: Final = 1_000
 CAPABILITIES_MAX: Final = 1_000
 PID_MAX: Final = 2**32 - 1
 
-_FEATURES: Final = ("retry_after", "start_next", "groups", "description", "may_wait", "submit")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
-class Capability:
+class Capability(Body):
     """A handler that a worker offers, with its versions."""
 
-    handler: str
-    handler_version: str
-    payload_version: str
+    handler: Annotated[str, HANDLER]
+    handler_version: Annotated[str, NAME]
+    payload_version: Annotated[str, NAME]
 
     @classmethod
     def of(cls, task: AssignedTask) -> Self:
         """Return the capability that a worker needs for `task`."""
         return cls(handler=task.handler, handler_version=task.handler_version, payload_version=task.payload_version)
 
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        names = frozenset({"handler", "handler_version", "payload_version"})
-        members = read_object(body, path, names, lenient=lenient)
-        return cls(
-            handler=parse_name(members["handler"], f"{path}.handler", max_length=128),
-            handler_version=parse_name(members["handler_version"], f"{path}.handler_version"),
-            payload_version=parse_name(members["payload_version"], f"{path}.payload_version"),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        return {
-            "handler": self.handler,
-            "handler_version": self.handler_version,
-            "payload_version": self.payload_version,
-        }
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hello:
+class Hello(Body):
     """Registers a worker instance, which is one process.
 
     The instance sends the same values when it reconnects. A restarted process is a new instance with new values. A new
     hello ends the earlier session of the instance. `capacity` is the maximum for every later worker.capacity.
     """
 
-    instance_id: str
+    instance_id: Annotated[str, ID]
     instance_secret: Secret = field(repr=False)
-    queue_id: str
-    capacity: int
-    capabilities: tuple[Capability, ...]
+    queue_id: Annotated[str, ID]
+    capacity: Annotated[int, integer(1, CAPACITY_MAX)]
+    capabilities: Annotated[tuple[Capability, ...], Items(1, CAPABILITIES_MAX)]
     cancellation_notifications: bool = False
     concurrency_keys: bool = False
 
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(
-            body,
-            path,
-            frozenset({"instance_id", "instance_secret", "queue_id", "capacity", "capabilities"}),
-            frozenset({"cancellation_notifications", "concurrency_keys"}),
-            lenient=lenient,
-        )
-        where = f"{path}.capabilities"
-        capabilities = read_list(members["capabilities"], where, Capability.parse, most=CAPABILITIES_MAX)
-        if len(set(capabilities)) != len(capabilities):
-            raise InvalidValue(where, "must not have the same capability twice")
-        notifications = members.get("cancellation_notifications", False)
-        return cls(
-            instance_id=parse_id(members["instance_id"], f"{path}.instance_id"),
-            instance_secret=Secret.parse(members["instance_secret"], f"{path}.instance_secret"),
-            queue_id=parse_id(members["queue_id"], f"{path}.queue_id"),
-            capacity=as_int(members["capacity"], f"{path}.capacity", 1, CAPACITY_MAX),
-            capabilities=capabilities,
-            cancellation_notifications=read_flag(notifications, f"{path}.cancellation_notifications"),
-            concurrency_keys=read_flag(members.get("concurrency_keys", False), f"{path}.concurrency_keys"),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire, with the secret."""
-        body: dict[str, Any] = {
-            "instance_id": self.instance_id,
-            "instance_secret": self.instance_secret.reveal(),
-            "queue_id": self.queue_id,
-            "capacity": self.capacity,
-            "capabilities": [capability.to_body() for capability in self.capabilities],
-        }
-        if self.cancellation_notifications:
-            body["cancellation_notifications"] = True
-        if self.concurrency_keys:
-            body["concurrency_keys"] = True
-        return body
+    def _check(self, path: str) -> None:
+        if len(set(self.capabilities)) != len(self.capabilities):
+            raise InvalidValue(f"{path}.capabilities", "must not have the same capability twice")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Welcome:
+class Welcome(Body):
     """The state of the session: the answer to the hello and to every capacity.
 
     `revision` counts the sessions of the instance. A newer session ends the older one. `sequence` is absent before the
@@ -144,118 +85,46 @@ class Welcome:
     members, `groups` and `description` of those of `Capacity`, and `submit` of task.submit and task.recall.
     """
 
-    instance_id: str
-    queue_id: str
-    revision: int
+    instance_id: Annotated[str, ID]
+    queue_id: Annotated[str, ID]
+    revision: Annotated[int, COUNTER]
     session_until: datetime
     server_time: datetime
-    capacity: int
+    capacity: Annotated[int, integer(0, CAPACITY_MAX)]
     drain: bool
-    sequence: int | None = None
+    sequence: Annotated[int | None, COUNTER] = None
     retry_after: bool = False
     start_next: bool = False
     groups: bool = False
     description: bool = False
     may_wait: bool = False
     submit: bool = False
-    version: str | None = None
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        required = frozenset(
-            {"instance_id", "queue_id", "revision", "session_until", "server_time", "capacity", "drain"}
-        )
-        members = read_object(body, path, required, frozenset({"sequence", "version", *_FEATURES}), lenient=lenient)
-        sequence = members.get("sequence")
-        return cls(
-            instance_id=parse_id(members["instance_id"], f"{path}.instance_id"),
-            queue_id=parse_id(members["queue_id"], f"{path}.queue_id"),
-            revision=parse_counter(members["revision"], f"{path}.revision"),
-            session_until=parse_time(members["session_until"], f"{path}.session_until"),
-            server_time=parse_time(members["server_time"], f"{path}.server_time"),
-            capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
-            drain=read_flag(members["drain"], f"{path}.drain"),
-            sequence=parse_counter(sequence, f"{path}.sequence") if "sequence" in members else None,
-            version=parse_version(members["version"], f"{path}.version") if "version" in members else None,
-            **{name: read_flag(members.get(name, False), f"{path}.{name}") for name in _FEATURES},
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        body: dict[str, Any] = {
-            "instance_id": self.instance_id,
-            "queue_id": self.queue_id,
-            "revision": str(self.revision),
-            "session_until": format_time(self.session_until),
-            "server_time": format_time(self.server_time),
-            "capacity": self.capacity,
-            "drain": self.drain,
-        }
-        if self.sequence is not None:
-            body["sequence"] = str(self.sequence)
-        if self.version is not None:
-            body["version"] = self.version
-        return body | {name: True for name in _FEATURES if getattr(self, name)}
+    version: Annotated[str | None, Member(parse_version)] = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NamedQueue:
+class NamedQueue(Body):
     """One of the queues into which an application divides its tasks, such as Celery's, and the tasks in it."""
 
-    name: str
-    capabilities: tuple[Capability, ...]
-
-    @classmethod
-    def parse(cls, body: object, path: str) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"name", "capabilities"}))
-        where = f"{path}.capabilities"
-        return cls(
-            name=read_text(members["name"], f"{path}.name", most=TEXT_NAME_MAX),
-            capabilities=read_list(members["capabilities"], where, Capability.parse, most=CAPABILITIES_MAX),
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        return {"name": self.name, "capabilities": [capability.to_body() for capability in self.capabilities]}
+    name: Annotated[str, text(1, TEXT_NAME_MAX)]
+    capabilities: Annotated[tuple[Capability, ...], Items(1, CAPABILITIES_MAX)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Description:
+class Description(Body):
     """What people know a worker by.
 
     `queue_names` has all of the application's. The worker serves those that have a capability of its hello.
     """
 
-    name: str
-    host: str
-    pid: int
-    queue_names: tuple[NamedQueue, ...] = ()
-
-    @classmethod
-    def parse(cls, body: object, path: str) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(body, path, frozenset({"name", "host", "pid"}), frozenset({"queue_names"}))
-        where = f"{path}.queue_names"
-        queues = read_list(members.get("queue_names", []), where, NamedQueue.parse, least=0, most=CAPABILITIES_MAX)
-        return cls(
-            name=read_text(members["name"], f"{path}.name", most=TEXT_NAME_MAX),
-            host=read_text(members["host"], f"{path}.host", least=0, most=TEXT_NAME_MAX),
-            pid=as_int(members["pid"], f"{path}.pid", 0, PID_MAX),
-            queue_names=queues,
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        body: dict[str, Any] = {"name": self.name, "host": self.host, "pid": self.pid}
-        if self.queue_names:
-            body["queue_names"] = [queue.to_body() for queue in self.queue_names]
-        return body
+    name: Annotated[str, text(1, TEXT_NAME_MAX)]
+    host: Annotated[str, text(0, TEXT_NAME_MAX)]
+    pid: Annotated[int, integer(0, PID_MAX)]
+    queue_names: Annotated[tuple[NamedQueue, ...], Items(0, CAPABILITIES_MAX)] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Capacity:
+class Capacity(Body):
     """The maximum number of tasks that the worker holds in total. It renews the session, but no lease.
 
     With zero, the worker gets no new tasks, but keeps those that it has. `drain` means that it will never want new
@@ -266,48 +135,11 @@ class Capacity:
     for `description`.
     """
 
-    sequence: int
-    capacity: int
+    sequence: Annotated[int, COUNTER]
+    capacity: Annotated[int, integer(0, CAPACITY_MAX)]
     drain: bool
-    groups: tuple[int, ...] = ()
+    groups: Annotated[tuple[Annotated[int, integer(0, CAPABILITIES_MAX - 1)], ...], Items(1, CAPABILITIES_MAX)] = ()
     description: Description | None = None
-
-    @classmethod
-    def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Self:
-        """Read an untrusted body; raises InvalidValue."""
-        members = read_object(
-            body,
-            path,
-            frozenset({"sequence", "capacity", "drain"}),
-            frozenset({"groups", "description"}),
-            lenient=lenient,
-        )
-        groups: tuple[int, ...] = ()
-        if "groups" in members:
-            groups = read_list(members["groups"], f"{path}.groups", _read_group, most=CAPABILITIES_MAX)
-        description = None
-        if "description" in members:
-            description = Description.parse(members["description"], f"{path}.description")
-        return cls(
-            sequence=parse_counter(members["sequence"], f"{path}.sequence"),
-            capacity=as_int(members["capacity"], f"{path}.capacity", 0, CAPACITY_MAX),
-            drain=read_flag(members["drain"], f"{path}.drain"),
-            groups=groups,
-            description=description,
-        )
-
-    def to_body(self) -> dict[str, Any]:
-        """The body as it goes on the wire."""
-        body: dict[str, Any] = {"sequence": str(self.sequence), "capacity": self.capacity, "drain": self.drain}
-        if self.groups:
-            body["groups"] = list(self.groups)
-        if self.description is not None:
-            body["description"] = self.description.to_body()
-        return body
-
-
-def _read_group(value: object, path: str) -> int:
-    return as_int(value, path, 0, CAPABILITIES_MAX - 1)
 
 
 def _check_welcome(hello: Hello, welcome: Welcome) -> None:

@@ -9,9 +9,10 @@ from typing import Any, Final, Never
 from orbit.protocol.errors import ErrorCode, InvalidValue, ProtocolError
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
+from orbit.protocol.session.body import Body
 from orbit.protocol.session.machine import ClientSession, Ended, Push, RefusedRequest, Welcomed
 from orbit.protocol.session.phases import Phase
-from orbit.protocol.session.vocabulary import Body, Vocabulary
+from orbit.protocol.session.vocabulary import Vocabulary
 from orbit.sdk.errors import (
     Disconnected,
     DuplicateMessage,

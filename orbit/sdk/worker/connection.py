@@ -16,8 +16,8 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.result import result_text
+from orbit.protocol.session.body import Body
 from orbit.protocol.session.machine import Push
-from orbit.protocol.session.vocabulary import Body
 from orbit.protocol.worker.assignment import Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, Finish
 from orbit.protocol.worker.frames import (

@@ -12,8 +12,8 @@ from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.verdicts import Disposition, Verdict, Verdicts
 from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import Limits
+from orbit.protocol.session.body import Body
 from orbit.protocol.session.machine import ClientSession, Hello, Reply, Requested, ServerSession, Welcomed
-from orbit.protocol.session.vocabulary import Body
 
 NOW = datetime(2026, 11, 30, 8, 0, 0, 250_000, tzinfo=UTC)
 SUBSCRIPTION = "5" * 32

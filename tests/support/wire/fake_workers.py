@@ -15,7 +15,7 @@ from websockets.asyncio.server import ServerConnection
 
 from orbit.protocol.json.values import Secret, new_id
 from orbit.protocol.limits import Limits
-from orbit.protocol.session.vocabulary import Body
+from orbit.protocol.session.body import Body
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt, AttemptState, CommandResult, Lease, Operation

@@ -10,8 +10,8 @@ import msgspec
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import Limits
+from orbit.protocol.session.body import Body
 from orbit.protocol.session.machine import ClientSession, Hello, Reply, Requested, ServerSession, Welcomed
-from orbit.protocol.session.vocabulary import Body
 from orbit.protocol.version import VERSION
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.assignment import AssignedTask, Assignment, Cancellation

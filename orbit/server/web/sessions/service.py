@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 from orbit.protocol.errors import ApiError, ErrorCode
 
 if TYPE_CHECKING:
+    from orbit.protocol.session.body import Body
     from orbit.protocol.session.machine import Requested
-    from orbit.protocol.session.vocabulary import Body
 
 Reply: TypeAlias = Callable[[Any], Awaitable[None]]
 """Sends the answer to a request with this body."""

@@ -54,7 +54,8 @@ if TYPE_CHECKING:
     from starlette.websockets import WebSocket
 
     from orbit.protocol.limits import Limits
-    from orbit.protocol.session.vocabulary import Body, Vocabulary
+    from orbit.protocol.session.body import Body
+    from orbit.protocol.session.vocabulary import Vocabulary
     from orbit.server.platform import Platform
     from orbit.server.services.caller import Caller
 

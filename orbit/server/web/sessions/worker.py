@@ -37,8 +37,8 @@ from orbit.server.web.sessions.submissions import submit_own
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator
 
+    from orbit.protocol.session.body import Body
     from orbit.protocol.session.machine import Requested
-    from orbit.protocol.session.vocabulary import Body
     from orbit.protocol.worker.assignment import Assignment
     from orbit.protocol.worker.attempt import Lease
     from orbit.protocol.worker.frames import Hello, Welcome

@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 from orbit.protocol.errors import InvalidJSON, InvalidValue, ProtocolError
 from orbit.protocol.events import frames as events_frames
 from orbit.protocol.limits import Limits
+from orbit.protocol.session.body import Body
 from orbit.protocol.session.frame import Direction, Frame, WireError, decode, encode
 from orbit.protocol.session.machine import ClientSession, ServerSession
 from orbit.protocol.session.phases import Phase
-from orbit.protocol.session.vocabulary import Body
 from orbit.protocol.worker import frames as worker_frames
 from tests.support.wire.conversations import hello as events_hello
 from tests.support.wire.worker_conversations import hello as worker_hello
