@@ -161,7 +161,7 @@ class _Layout:
         return members
 
 
-_layout: Final[Callable[[type[Body], bool], _Layout]] = cache(_Layout)
+_layout: Final[Callable[[Any, bool], _Layout]] = cache(_Layout)
 
 
 def _form(hint: Any, lenient: bool) -> Member | Members:
@@ -172,7 +172,9 @@ def _form(hint: Any, lenient: bool) -> Member | Members:
     if isinstance(mark, Member | Members):
         return mark
     if isinstance(mark, Items):
-        return _list(_form(get_args(kind)[0], lenient), mark)
+        item = _form(get_args(kind)[0], lenient)
+        assert isinstance(item, Member), "an item cannot be spread"
+        return _list(item, mark)
     if kind in _OF_TYPE:
         return _OF_TYPE[kind]
     if issubclass(kind, StrEnum):
@@ -183,7 +185,7 @@ def _form(hint: Any, lenient: bool) -> Member | Members:
     return Member(inner.parse, inner.write)
 
 
-def _list(item: Member | Members, items: Items) -> Member:
+def _list(item: Member, items: Items) -> Member:
     write = item.write
     return Member(
         lambda value, path: read_list(value, path, item.read, least=items.least, most=items.most),
