@@ -132,7 +132,7 @@ def calls_another():
     if is_retry():
         call(book)
     else:
-        call(eval("lambda session: note(session, 'saved')", globals()))  # noqa: S307
+        call(eval("lambda session: note(session, 'saved')", globals()))
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ import pytest
 from sqlalchemy import text
 
 from orbit.runtime.settings import SettingsError
-from receiver import first_time, once
+from receiver import first_time
 from receiver.receipts.runs import Run, current_run
 from receiver.testing import run_tasks_sync
 from tests.support.receiver.fixtures.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
