@@ -95,8 +95,16 @@ def key_removed():
     call(save, **{} if IS_CHANGED else {"key": 1})
 
 
-task(once(save, session=Session) if IS_CHANGED else lambda: call(save), "made_whole")
-task((lambda: call(save, key=1)) if IS_CHANGED else once(save, session=Session), "divided")
+def made_whole():
+    call(save)
+
+
+def divided():
+    call(save, key=1)
+
+
+task(once(save, session=Session) if IS_CHANGED else made_whole, "made_whole")
+task(divided if IS_CHANGED else once(save, session=Session), "divided")
 
 
 # These do separate work in their retry.

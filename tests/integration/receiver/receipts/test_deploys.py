@@ -179,7 +179,7 @@ def test_once_moves_between_the_whole_task_and_its_parts(shop, key, is_whole_fir
 @pytest.mark.parametrize(("before", "after"), [({}, {"key": 1}), ({"key": 1}, {})])
 def test_first_time_gains_or_loses_a_key(shop, monkeypatch, before, after, knows_database):
     if not knows_database:
-        monkeypatch.setattr(Run, "own_connections", Mock(side_effect=SettingsError("no DSN")))
+        monkeypatch.setattr(Run, "own_connections", Mock(side_effect=SettingsError("DSN", "is not set")))
     sessions = Sessions("async", shop.dsn)
 
     async def save(**options):
