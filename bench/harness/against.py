@@ -93,9 +93,6 @@ def against(
         _check_out(commit, root)
         for package in ("bench", "toxiproxy"):
             shutil.copytree(ROOT / package, root / package)
-        if not (root / "receiver/core").exists():  # up to 0.11.0, the core's packages were directly in `receiver`
-            for module in (root / "bench").rglob("*.py"):
-                module.write_text(module.read_text().replace("from receiver.core.", "from receiver."))
         # An embedded node does not import from its working folder, and would otherwise run the installed code.
         paths = filter(None, (str(root), os.environ.get("PYTHONPATH")))
         environ = os.environ | {"PYTHONPATH": os.pathsep.join(paths), CACHE_VARIABLE: str(cache)}

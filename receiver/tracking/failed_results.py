@@ -45,6 +45,6 @@ def _choose_examples(entries: Sequence[QuarantineEntry]) -> list[QuarantineEntry
 
 
 def _last_failure(entries: Sequence[QuarantineEntry]) -> datetime | None:
-    # `last_seen_at` is not exact during a request; see `receiver.core.records.previous_release`.
+    # `last_seen_at` is not exact during a request; see `receiver.core.records.old_requests`.
     times = (entry.last_seen_at.replace(tzinfo=UTC) for entry in entries if not entry.is_retry_requested)
     return max(times, default=None)

@@ -42,8 +42,11 @@ class Bookings(Installation):
         submitted = self.run("orbit", "task", "submit", "nobody", "--payload=1", f"--key={name.replace(' ', '-')}")
         self.tasks[name] = re.search(r"task_id=(\w+)", submitted)[1]
         if handler:
-            (self._switches / self.tasks[name]).write_text(handler)
+            self.spoil(name, handler)
         self.run("orbit", "task", "cancel", self.tasks[name])
+
+    def spoil(self, name, handler="fails"):
+        (self._switches / self.tasks[name]).write_text(handler)
 
     def fix(self, *names):
         """Let the handler succeed for these results, or for all."""

@@ -4,7 +4,15 @@ import pytest
 
 from tests.compat.bookings import Bookings
 from tests.compat.installation import Installation
-from tests.compat.releases import FIRST_WITH_CLOSING, FIRST_WITH_REOPENING, PROGRAMS, TODAY, for_data, since
+from tests.compat.releases import (
+    FIRST_WITH_CLOSING,
+    FIRST_WITH_REOPENING,
+    FIRST_WITH_REPORTS,
+    PROGRAMS,
+    TODAY,
+    for_data,
+    since,
+)
 
 each_release = pytest.mark.parametrize("release", for_data(FIRST_WITH_CLOSING), indirect=True)
 
@@ -13,6 +21,8 @@ def close(shop):
     """Leave a result from before the subscription, a stored one, one that waits at the closing, and a later one."""
     shop.arrive("earlier")
     shop.subscribe()
+    if shop.tree.root.name in since(FIRST_WITH_REPORTS):
+        shop.run("receiver", "dismiss", "--earlier")
     shop.arrive("stored")
     shop.consume_until(shop.rows, "the first row")
     shop.arrive("waiting")
@@ -49,10 +59,25 @@ def test_a_gap_that_a_release_has_left_is_reported_and_fetched(release, mysql, t
         shop.run("receiver", "status")
 
 
+@pytest.mark.parametrize("release", [FIRST_WITH_REOPENING], indirect=True)
+def test_a_gap_that_a_release_has_left_in_the_next_ones_tables_is_fetched(release, tree_of, mysql, tmp_path):
+    """Its node went on after that migration, and did not fill the new columns."""
+    with Bookings(release, mysql, tmp_path) as shop:
+        tree_of(FIRST_WITH_REPORTS).run(shop.environ, "orbit-admin", "migrate")
+        close(shop)
+        shop.subscribe()
+        shop.upgrade()
+
+        shop.run("receiver", "replay", "--gap")
+        assert shop.rows() == {"stored": 1, "waiting": 1, "later": 1}
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("release", since(FIRST_WITH_REOPENING), indirect=True)
 @pytest.mark.parametrize("ending", ["replay --gap", "dismiss"])
 def test_a_gap_that_a_release_has_ended_stays_ended(release, mysql, tmp_path, ending):
+    if ending == "dismiss" and release.root.name in since(FIRST_WITH_REPORTS):
+        ending = "dismiss --gap"
     with Bookings(release, mysql, tmp_path) as shop:
         close(shop)
         shop.subscribe()

@@ -1,17 +1,20 @@
 """The order of an upgrade is: migrate, then Orbit's nodes, then the rest. It loses nothing, and no other is allowed."""
 
+import tomllib
 from collections import Counter
 
 import pytest
 
 from orbit.protocol.version import VERSION
+from receiver.core.records.migrate import STEPS
 from tests.compat.bookings import Bookings
 from tests.compat.databases import query
 from tests.compat.fleet import ROLES, SIDES, Fleet
-from tests.compat.releases import FIRST_WITH_CLOSING, NEWEST, RELEASES, TODAY
+from tests.compat.releases import FIRST_WITH_REOPENING, NEWEST, RELEASES, TODAY
 from tests.support.processes.waiting import wait_until
 
 RECEIVERS = (("receiver", "consume"), ("receiver", "work", "shop:app"))
+LAST_WITH_EARLIER_TABLES = [name for name, stores in RELEASES.items() if stores.receiver < STEPS[-1].version][-1]
 
 
 def crash_each(fleet, side):
@@ -96,23 +99,48 @@ def test_a_rolling_deploy_under_kills_leaves_each_result_once(release, mysql, tm
         fleet.run("receiver", "verify", "--platform")
 
 
+def test_the_releases_receiver_carries_out_the_retries_that_todays_code_requests(release, mysql, tmp_path):
+    """One result is discarded, and a replay has refused the other. So only the requests can bring them back."""
+    with Bookings(release, mysql, tmp_path) as shop:
+        shop.arrive("replayed", handler="fails")
+        shop.subscribe()
+        shop.arrive("discarded", handler="fails")
+        shop.consume_until(lambda: shop.entry("discarded"), "the refusal")
+        shop.upgrade()
+        assert TODAY.attempt(shop.environ, "receiver", "replay", "--task", shop.tasks["replayed"])[0] == 1
+        shop.press("discard", "discarded")
+        shop.fix()
+        for name in shop.tasks:
+            shop.press("retry", name)
+        requests = "SELECT COUNT(*) FROM receiver_retries WHERE pending"
+        assert query(shop.inbox, requests) == ((2,),)
+
+        shop.tree = release
+        shop.consume_until(lambda: query(shop.inbox, requests) == ((0,),), "the end of the requests")
+
+        assert shop.rows() == {"replayed": 1, "discarded": 1}
+        assert query(shop.inbox, "SELECT DISTINCT version FROM bookings") == ((release.root.name,),)
+
+
 def assert_refused(shop, command, *advice):
     code, output = TODAY.attempt(shop.environ, *command)
     assert (code, [part for part in advice if part not in output]) == (1, []), output
 
 
-@pytest.mark.parametrize("release", [NEWEST, pytest.param(FIRST_WITH_CLOSING, marks=pytest.mark.long)], indirect=True)
+@pytest.mark.parametrize("release", [NEWEST, pytest.param(FIRST_WITH_REOPENING, marks=pytest.mark.long)], indirect=True)
 def test_todays_programs_refuse_an_earlier_node(release, mysql, tmp_path):
+    version = tomllib.loads((release.root / "pyproject.toml").read_text())["project"]["version"]
     with Bookings(release, mysql, tmp_path) as shop:
         shop.subscribe()
         shop.arrive("waiting")
         shop.accounts.migrate(shop.environ)
         del shop.environ["RECEIVER_HANDLER"]
         for command in (*RECEIVERS, ("orbit", "worker", "shop:runner")):
-            assert_refused(shop, command, "0.13.0 or older", VERSION, "orbit-admin migrate")
+            assert_refused(shop, command, version, VERSION, "orbit-admin migrate")
         assert query(shop.platform, "SELECT state, attempts FROM deliveries") == (("PENDING", 0),)
 
 
+@pytest.mark.parametrize("release", [LAST_WITH_EARLIER_TABLES], indirect=True)
 def test_todays_programs_refuse_unmigrated_tables(release, mysql, tmp_path):
     stores = RELEASES[release.root.name]
     with Bookings(release, mysql, tmp_path) as shop:

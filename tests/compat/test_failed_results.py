@@ -15,6 +15,7 @@ from tests.compat.releases import (
     FIRST_WITH_DISCARDS,
     FIRST_WITH_REOPENING,
     FIRST_WITH_REPLAY,
+    FIRST_WITH_RETRIES_TABLE,
     TODAY,
     for_data,
     since,
@@ -47,6 +48,13 @@ def entries(shop):
     return {names[entry["task_id"]]: entry for entry in map(json.loads, lines)}
 
 
+def has_request(shop, name):
+    """Ask in the form in which the release stores the request for an open entry."""
+    is_in_table = shop.tree.root.name in since(FIRST_WITH_RETRIES_TABLE)
+    requests = "receiver_retries WHERE pending" if is_in_table else "receiver_quarantine WHERE times_seen = 0"
+    return bool(query(shop.inbox, f"SELECT 1 FROM {requests} AND delivery_id = '{shop.entry(name)}'"))
+
+
 def pages(shop):
     environ = shop.environ | {"RECEIVER_PAGE_TOKEN": PASSWORD}
     with TODAY.start(environ, "receiver", "dashboard", "--page=127.0.0.1:0", with_errors=True) as dashboard:
@@ -65,7 +73,7 @@ def leave_results(shop, names):
     shop.consume_until(lambda: all(map(shop.entry, delivered)), "the refusals")
     if "requested" in names:
         shop.press("retry", "failed on request")
-        shop.consume_until(lambda: entries(shop)["failed on request"]["times_seen"] != "0", "the requested retry")
+        shop.consume_until(lambda: not has_request(shop, "failed on request"), "the requested retry")
         shop.press("retry", "requested")
         shop.press("retry", "requested and discarded")
         shop.press("discard", "requested and discarded")
@@ -94,13 +102,14 @@ def upgraded(release, mysql, tmp_path_factory):
         yield shop, seen
 
 
-def test_the_quarantine_shows_the_same(upgraded):
+def test_the_quarantine_shows_the_same(release, upgraded):
     _, seen = upgraded
     states = {name: state for name, (_, state) in RESULTS.items() if state and name in seen.names}
     assert {name: entry["state"] for name, entry in seen.after.items()} == states
-    assert {name for name, old in seen.before.items() if old["times_seen"] == "0"} == seen.names & REQUESTED
+    uncounted = set() if release.root.name in since(FIRST_WITH_RETRIES_TABLE) else seen.names & REQUESTED
+    assert {name for name, old in seen.before.items() if old["times_seen"] == "0"} == uncounted
     for name, old in seen.before.items():
-        fields = old.keys() - ({"times_seen"} if name in REQUESTED else set())
+        fields = old.keys() - ({"times_seen"} if name in uncounted else set())
         assert {field: seen.after[name].get(field) for field in fields} == {field: old[field] for field in fields}
 
 

@@ -11,7 +11,6 @@ import pytest
 from tests.compat.manual import is_announced, is_promised
 from tests.compat.releases import OLDEST, PROGRAMS, TODAY, changed_copy, extract
 
-ALIASES = ("assignment_v1", "attempt_v1", "event", "history_v1", "http_v1", "worker_v1")
 PUBLIC = (
     "orbit.sdk",
     "orbit.sdk.sync",
@@ -26,7 +25,6 @@ PUBLIC = (
     "receiver.django.outbox",
     "receiver.django.tasks",
     "receiver.testing",
-    *(f"orbit.protocol.{name}" for name in ALIASES),
 )
 
 

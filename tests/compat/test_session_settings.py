@@ -1,4 +1,4 @@
-"""The session settings in a DSN, on a server that is lax and at +08:00. The changelog gives advice about them."""
+"""The session settings in a DSN, on a server that is lax and at +08:00."""
 
 import re
 from uuid import uuid4
@@ -41,12 +41,6 @@ def shop(tmp_path_factory):
         query(server.admin, "SET GLOBAL time_zone = '+08:00', GLOBAL sql_mode = ''")
         with Installation(TODAY, server, tmp_path_factory.mktemp("shop")) as site:
             yield Shop(site)
-
-
-def test_the_advised_options_leave_now_unmoved(shop):
-    page = (TODAY.root / "CHANGELOG.md").read_text()
-    advised = re.findall(r"`mysql://[^`?]*(\?[^`]*)`", page.partition("### Session settings in the DSN")[2])
-    assert [shop.session(TODAY, options) for options in advised] == [(0, STRICT)] * 2
 
 
 @pytest.mark.long

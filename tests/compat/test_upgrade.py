@@ -13,7 +13,7 @@ from receiver.core.records.migrate import STEPS
 from tests.compat.accounts import Accounts
 from tests.compat.databases import broken_columns, columns, indexes, new_database, query, rows
 from tests.compat.manual import is_promised
-from tests.compat.releases import FIRST_WITH_APP, NEWEST, OLDEST, PROGRAMS, RELEASES, TODAY, since
+from tests.compat.releases import FIRST_WITH_APP, FIRST_WITH_REBUILDS, NEWEST, OLDEST, PROGRAMS, RELEASES, TODAY, since
 
 # All that the oldest release knows.
 ACCESS = ("--worker-access", "--event-access", "--queue-access", "--task-access")
@@ -29,7 +29,7 @@ LOOKS = (
     "receiver show task --key stored --json",
     "receiver quarantine list --json",
 )
-REPROCESS = ("receiver", "reprocess", "--run=once", "--handler=shop:nothing")
+REPROCESS = ("receiver", "reprocess", "--run=once", "--handler=shop:breakable")
 # The arguments of each run of an example.
 RUNS = {"producer.py": [("order-1", " hello ")], "outbox.py": [("create",), ("order", "1"), ("forward",)]}
 
@@ -149,7 +149,8 @@ def fill_further(release, environ, site):
     release.run(environ, "orbit", "schedule", "pause", "leap")
     stored = f"SELECT 1 FROM receiver_task_views WHERE consumer_name = 'subscribed' AND task_id = '{task_id}'"
     consume(release, environ, site.inbox, f"SELECT EXISTS({stored}) AND EXISTS(SELECT 1 FROM receiver_quarantine)")
-    site.reprocessed = release.run(environ, *REPROCESS)
+    mode = ["--idempotent"] if release.root.name in since(FIRST_WITH_REBUILDS) else []
+    site.reprocessed = release.run(environ, *REPROCESS, *mode)
     site.shown = looks(release, environ)
     if RELEASES[release.root.name].receiver >= FAILURES:
         site.failure = failure(release, environ)
@@ -222,7 +223,7 @@ def test_keys_schedules_binding_state_and_quarantine_open_whole(release, site):
     assert (subscription["binding"]["name"], subscription["binding"]["handler"]) == ("subscribed", True)
 
     # The finished run is known, so a function that would fail is not called.
-    assert TODAY.run(environ, *REPROCESS[:-1], "--handler=shop:broken", "--idempotent") == site.reprocessed
+    assert TODAY.run(environ | {"SHOP_IS_BROKEN": "1"}, *REPROCESS, "--idempotent") == site.reprocessed
     with TODAY.start(environ | {"RECEIVER_NAME": "another"}, "receiver", "doctor", "--json") as doctor:
         checks = [json.loads(line) for line in doctor.communicate(timeout=90)[0].splitlines()]
     assert [one["check"] for one in checks if one["state"] == "failed"] == ["binding"]

@@ -15,8 +15,7 @@ from orbit.sandbox.processes.child import end, spawn, tail
 
 def folder_name(version: str) -> str:
     """Return the name of this version's folder in the cache."""
-    # The caches of earlier releases have 8.4 under the plain name.
-    return "programs/conda" if version == "8.4" else f"programs/conda-{version}"
+    return f"programs/conda-{version}"
 
 
 def client(environ: Mapping[str, str]) -> str:

@@ -26,7 +26,6 @@ closing                 closes one, and finds its last deliveries
 gaps                    reopens one, and stores its gaps
 deliveries              the rows of deliveries
 recording               changes and renumbers them without a lease
-previous_release        writes and adopts the forms that 0.13.0's nodes use
 acknowledged, replay    read acknowledged deliveries and frozen events
 failures                counts failed deliveries, and finds those that wait for a retry
 unattended              whether any consumer takes a subscription's events

@@ -7,7 +7,6 @@ from typing import Final
 
 from orbit.mysql.statement import Statement
 from orbit.server.decide.delivery import Phase
-from orbit.server.records import previous_release
 from orbit.server.records.subscriptions import OPEN
 from orbit.server.records.tables import deliveries, operations, subscriptions
 
@@ -29,7 +28,7 @@ FREE_KEY: Final = Statement(
 )
 CLOSE: Final = Statement(
     f"UPDATE {subscriptions} SET enabled = 0, closed_at = UTC_TIMESTAMP(6), closed_key = %s, unfinished_since = %s,"
-    f" {previous_release.SET_CLOSED}, updated_at = UTC_TIMESTAMP(6) WHERE subscription_id = %s",
+    " window_size = 0, attempt_budget = 0, updated_at = UTC_TIMESTAMP(6) WHERE subscription_id = %s",
     ("closed_key", "unfinished_since", "subscription_id"),
 )
 

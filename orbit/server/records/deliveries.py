@@ -32,7 +32,6 @@ from sqlalchemy import (
 from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.server.decide.delivery import SHARED_ATTEMPTS, TRANSITIONS, Facts, Phase, Spent, Step
-from orbit.server.records import previous_release
 from orbit.server.records.columns import refresh_derived
 from orbit.server.records.subscriptions import IS_OPEN
 from orbit.server.records.tables import deliveries, events, subscriptions
@@ -44,19 +43,17 @@ NOW: Final[ColumnClause[Any]] = literal_column("UTC_TIMESTAMP(6)")
 
 def is_held(d: str) -> str:
     """Return the condition that the delivery `d` was held for a replay, and not sent since."""
-    return (
-        f"({d}.state IN ('LEASED', 'PENDING') AND IFNULL({d}.held_epoch = {d}.epoch, {previous_release.was_held(d)}))"
-    )
+    return f"({d}.state IN ('LEASED', 'PENDING') AND {d}.held_epoch <=> {d}.epoch)"
 
 
 def is_missed(d: str) -> str:
     """Return the condition that a closing has discarded the delivery `d`, and no person."""
-    return f"({d}.state = 'DISCARDED' AND {d}.discarded_at IS NULL AND {previous_release.was_missed(d)})"
+    return f"({d}.state = 'DISCARDED' AND {d}.missed_at IS NOT NULL)"
 
 
-def is_discard_reported(d: str) -> str:
-    """Return the condition that a consumer has reported a person's discard of the delivery `d`."""
-    return previous_release.is_discard_reported(d)
+def cause_to_store(cause: str | None, *, discarded: bool) -> str | None:
+    """Return the cause for a consumer's report. Nodes of 0.14.0 recognise a reported discard only by its cause."""
+    return "discarded" if discarded else cause
 
 
 def _fact(condition: Callable[[str], str]) -> Any:
@@ -227,7 +224,7 @@ _FACTS: Final = (
     _D.acked_at,
     _D.updated_at,
     _D.cause,
-    _fact(is_discard_reported),
+    _D.discard_reported,
 )
 LOCK: Final = compile_statement(select(*_FACTS).where(_chosen()).order_by(_D.delivery_no).with_for_update())
 """Lock rows by number, for `facts_of`."""
@@ -378,7 +375,7 @@ _SHOWN: Final = (
     _D.cause,
     _fact(is_missed),
     _fact(is_held),
-    _fact(is_discard_reported),
+    _D.discard_reported,
 )
 SHOW: Final = compile_statement(
     select(subscriptions.c.namespace_id, subscriptions.c.application_id, subscriptions.c.queue_id, *_SHOWN)

@@ -9,7 +9,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.http.failures import FailureGroup, Failures
 from orbit.protocol.json.values import format_time
 from orbit.server.decide.delivery import Phase
-from orbit.server.records.deliveries import CLOCK, is_discard_reported, is_held
+from orbit.server.records.deliveries import CLOCK, is_held
 from orbit.server.records.tables import deliveries
 from orbit.server.records.unattended import read_unattended
 
@@ -28,7 +28,7 @@ BY_CAUSE: Final = Statement(
         SUM(phase = {Phase.DELAYED} AND is_held), is_discard,
         RIGHT(MIN(CONCAT({_EXPIRED}, LPAD(FLOOR(RAND() * 1000000000), 9, '0'), event_id, delivery_id)), 64)
     FROM (
-        SELECT cause, phase, event_id, delivery_id, {is_held("d")} AS is_held, {is_discard_reported("d")} AS is_discard
+        SELECT cause, phase, event_id, delivery_id, {is_held("d")} AS is_held, discard_reported AS is_discard
         {_OF} AND phase > {Phase.UNTRIED}
         ORDER BY phase, delivery_no LIMIT %s
     ) AS found

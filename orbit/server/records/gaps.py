@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.statement import Statement
 from orbit.server.decide.gap import Ending, Gap, GapKind
-from orbit.server.records import previous_release
 from orbit.server.records.tables import removed_deliveries, subscription_gaps, subscriptions, tasks
 
 if TYPE_CHECKING:
@@ -20,6 +19,8 @@ _WRITE: Final = Statement(
     " ON DUPLICATE KEY UPDATE ended_at = %s, ending = %s",
     ("subscription_id", *Gap._fields, "ended_at", "ending"),
 )
+LAST_AUDIT_NO: Final = Statement("SELECT LAST_INSERT_ID()")
+"""The number of the entry that this transaction has just added to the audit."""
 OPEN_AGAIN: Final = Statement(
     f"UPDATE {subscriptions} SET enabled = 1, event_types = %s, window_size = %s, attempt_budget = %s,"
     " closed_at = NULL, closed_key = NULL, unfinished_since = NULL, updated_at = UTC_TIMESTAMP(6)"
@@ -42,11 +43,10 @@ OLDEST_IN_STATE: Final = Statement(
 async def read_gaps(tx: Transaction, subscription_id: str) -> list[Gap]:
     """Return all gaps of a subscription, also the ended ones."""
     rows = await tx.fetch(READ, {"subscription_id": subscription_id})
-    stored = [
+    return [
         Gap(number, GapKind(kind), since, until, closed_id, ended_at, ending and Ending(ending))
         for number, kind, since, until, closed_id, ended_at, ending in rows
     ]
-    return await previous_release.adopt_gaps(tx, subscription_id, stored)
 
 
 async def write_gap(tx: Transaction, subscription_id: str, gap: Gap) -> None:

@@ -30,5 +30,5 @@ def table_name(name: str) -> str:
 
 
 VERSION_TABLE: Final = table_name("alembic_version")
-COMPATIBILITY: Final = "Orbit, compatible with 0048"
+COMPATIBILITY: Final = "Orbit, compatible with 0055"
 """The comment of that table. It names the previous release's revision, so that nodes of earlier ones do not start."""

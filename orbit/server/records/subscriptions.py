@@ -6,12 +6,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from sqlalchemy import bindparam, func, insert, select, update
+from sqlalchemy import bindparam, func, insert, literal_column, select, update
 
 from orbit.mysql.statement import bound, compile_statement, compile_whole, same
 from orbit.protocol.http.tasks import Binding, EventType
 from orbit.server.decide.gap import LastClosing
-from orbit.server.records import previous_release
 from orbit.server.records.tables import operations, subscriptions
 
 if TYPE_CHECKING:
@@ -28,14 +27,14 @@ KEYS: Final = compile_whole(
         same(operations, "namespace_id", "application_id", "kind")
     )
 )
-OPEN: Final = previous_release.OPEN
-"""Whether the subscription `s` is not closed.
+OPEN: Final = "SIGN(s.attempt_budget) = 1"
+"""Whether the subscription `s` is not closed. A closing sets the budget to 0, together with `closed_at`.
 
 This is the expression of `ix_subscriptions_open`. It is an equality, because a join would read the whole of a range.
 """
-IS_OPEN: Final = previous_release.IS_OPEN
+IS_OPEN: Final = func.sign(subscriptions.c.attempt_budget) == literal_column("1")
 """The same, for statements that are built with SQLAlchemy."""
-CLOSED: Final = previous_release.CLOSED
+CLOSED: Final = "SIGN(s.attempt_budget) = 0"
 """The opposite, in the form that the index serves."""
 COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id"), IS_OPEN))
 INSERT: Final = compile_statement(insert(subscriptions))
@@ -87,6 +86,5 @@ def row_of(values: tuple[Any, ...]) -> SubscriptionRow:
     row["binding"] = row["binding"] and msgspec.json.decode(row["binding"], type=Binding)
     row["earlier_names"] = tuple((row["earlier_names"] or "").split())
     closed_at, key, unfinished_since = row.pop("closed_at"), row.pop("closed_key"), row.pop("unfinished_since")
-    closing = closed_at and LastClosing(closed_at, key, unfinished_since)
-    row["closing"] = previous_release.adopt_closed(closing, row["attempt_budget"], row["created_at"])
+    row["closing"] = closed_at and LastClosing(closed_at, key, unfinished_since)
     return SubscriptionRow(**row)

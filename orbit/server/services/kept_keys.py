@@ -60,7 +60,7 @@ async def keep(tx: Transaction, queue_id: str, tasks: Sequence[Member], done: Co
     if not task_ids or not (found := await tx.fetch(sql.RECEIPTS_WITH_TASKS, {"task_ids": task_ids, "kinds": KINDS})):
         return
     rows = await offload(sum(len(receipt[7]) for receipt in found), _rows_to_keep, queue_id, found, done)
-    # A node of the previous release does not look for kept keys, so it can have made a second task for one.
+    # A key can be kept already, if a node from before 0.14.0 has stored a second task for it.
     await tx.execute(sql.DELETE, {"digests": [row["key_digest"] for row in rows]})
     await tx.execute(sql.INSERT.of(rows))
 

@@ -60,12 +60,6 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         self.handle_message(message.payload, message)
         return self._reply
 
-    def handle_message(self, body: dict[str, Any], message: Any = None) -> object:
-        """A sender of 0.13.0 addresses all workers by the name of this command. Only that release needs this."""
-        if body.get("destination") == [counting.COUNT_COMMAND]:
-            body = body | {"destination": None}
-        return super().handle_message(body, message)
-
     def handle(self, method: str, arguments: dict[str, Any]) -> object:
         """Return what the command's handler returns. kombu turns an exception into a reply."""
         check_command_supported(method)

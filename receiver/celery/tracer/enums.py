@@ -1,6 +1,6 @@
 """Lets a task return a value of `once` that has enums, which `once` keeps but Celery's JSON refuses.
 
-Tasks written for 0.8.0 rely on this, because `once` then gave them the enums' values.
+The result then has the enums' values, as the manual of `once` says.
 """
 
 from __future__ import annotations

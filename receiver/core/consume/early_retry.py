@@ -45,7 +45,7 @@ from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.core.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.core.quarantine.rows import CALL_S
 from receiver.core.records.access import RowReader
-from receiver.core.records.previous_release import Adopter
+from receiver.core.records.old_requests import adopt_all
 from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.repair import reports
 from receiver.core.repair.discards import discard_events
@@ -101,7 +101,7 @@ class EarlyRetry:
         self._queue = queue
         self._tally = tally
         self._admission = admission
-        self._adopter = Adopter(RowReader(quarantine.lane, quarantine.scope, CALL_S), admission.check)
+        self._has_adopted = False
         self._exception_fields = ExceptionFields()
         self._may_discard = True
         self._requests_for_others: set[str] = set()
@@ -143,8 +143,13 @@ class EarlyRetry:
                 # After an error, the request stays in the quarantine for a later round. Nothing is logged here,
                 # because other parts of the process report an outage or a restore.
                 with suppress(DatabaseError, OrbitError):
-                    await self._adopter.adopt()
+                    await self._adopt_once()
                     await self._process_requests(draining, is_held_back)
+
+    async def _adopt_once(self) -> None:
+        if not self._has_adopted:
+            await adopt_all(RowReader(self._quarantine.lane, self._quarantine.scope, CALL_S), self._admission.check)
+            self._has_adopted = True
 
     @watched("take-over")
     async def _keep_taking_over(self, every_s: float, is_held_back: Callable[[], bool]) -> Never:
@@ -166,7 +171,7 @@ class EarlyRetry:
         """
         if not delivery_ids:
             return set()
-        await self._adopter.adopt()
+        await self._adopt_once()
         # The quarantine keeps about MAX_EVENTS events, but can exceed that a little, so the limit leaves room.
         delivery_by_event = {
             entry.event_id: entry.delivery_id

@@ -26,10 +26,10 @@ class MistakeKind(StrEnum):
     """The kinds of mistake. The values are stored in `receiver_state`, so they must not change."""
 
     OUTSIDE_WRITE = "outside_write"
-    UNWRITTEN_CHANGE = "unwritten_change"  # only stored by releases before 0.14.0; it now fails the event
+    UNWRITTEN_CHANGE = "unwritten_change"  # only in rows from before 0.14.0; it fails the event instead
     LATE_WRITE = "late_write"
     LATE_TASK = "late_task"
-    SAME_HANDLER = "same_handler"  # only stored by releases before 0.14.0; the start is now refused
+    SAME_HANDLER = "same_handler"  # only in rows from before 0.14.0; the start is refused instead
     LEFT_OUT = "left_out"  # the receiver has run without the handler
 
 

@@ -17,7 +17,7 @@ from orbit.protocol.json.values import parse_id, parse_key
 from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.core.inbox.outcome import EventConflict, HandlerFailed, Outcome
 from receiver.core.quarantine.failure import Failure, describe_failure
-from receiver.core.records.previous_release import MAX_DETAIL
+from receiver.core.records.old_requests import MAX_DETAIL
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event

@@ -23,7 +23,7 @@ from receiver.core.quarantine.failure import Failure
 from receiver.core.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
 from receiver.core.records import failures, quarantine, retries, view_sql
 from receiver.core.records.access import LONG_AGO, RowReader, execute_each, keyset_pages
-from receiver.core.records.previous_release import both_forms
+from receiver.core.records.old_requests import both_forms
 from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ server_zone     the query for the server's time zone
 quarantine      the dead-letter table of refused events
 failures        the handler's exception for each of those
 retries         the requests to try them again
-previous_release  the form in which 0.13.0 stores such a request
+old_requests    the form in which releases up to 0.14.0 store such a request
 fence           the timestamp that reveals a restore from a backup
 join_states     the ids and states of what blocked tasks wait for
 holds           which rows keep an old task from being deleted

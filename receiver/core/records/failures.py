@@ -11,7 +11,7 @@ A transaction locks the quarantine's row first.
 from typing import Final
 
 from receiver.core.records.access import sql
-from receiver.core.records.previous_release import DETAIL, MAX_DETAIL
+from receiver.core.records.old_requests import DETAIL, MAX_DETAIL
 from receiver.core.records.quarantine import IS_STORED
 
 _WHERE_DELIVERY: Final = "WHERE $scope AND delivery_id = $delivery_id"

@@ -13,8 +13,8 @@ its row in the table `receiver_state`, and then the marks.
 
 The *marks* show whether a dump is half loaded, in which case nobody can say that; see `orbit.mysql.dump_fence`. One is
 the time in a further row of this table, which belongs to the whole database, and the other is in `zzz_receiver_fence`.
-A receiver's own row cannot serve as the first, because PAUSE and the previous release change it alone. A database with
-an embedded Orbit gets no marks, because it has that one's.
+A receiver's own row cannot serve as the first, because PAUSE changes it alone. A database with an embedded Orbit
+gets no marks, because it has that one's.
 """
 # ruff: noqa: S608 - only constants are formatted
 

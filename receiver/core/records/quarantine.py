@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 from orbit.mysql.statement import Statement
 from receiver.core.records.access import sql
-from receiver.core.records.previous_release import DETAIL, LAST_SEEN_AT, TIMES_SEEN
+from receiver.core.records.old_requests import DETAIL, LAST_SEEN_AT, TIMES_SEEN
 
 MAX_EVENTS: Final = 1000
 """How many events are kept for each receiver name and queue. Each has at most 512 KiB.

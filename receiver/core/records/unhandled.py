@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from receiver.core.records import previous_release, state
+from receiver.core.records import state
 from receiver.core.records.access import NOW, sql
 from receiver.core.records.schema import TASK_OF_EVENT
 
@@ -35,6 +35,9 @@ _IS_DEMO: Final = f"JSON_VALUE(IF(JSON_VALID(event), event, NULL), '$.handler') 
 _IN_PERIOD: Final = (
     "FROM receiver_inbox WHERE $scope AND accepted_at >= $at AND (accepted_at > $at OR event_id > $after)"
     f" AND accepted_at < $until AND applied = 1 AND NOT {_IS_DEMO}"
+)
+_HANDLER_REMOVED_AT: Final = sql(
+    "SELECT updated_at FROM receiver_state WHERE $scope AND name = 'configured_handler' AND value = ''"
 )
 _COUNT: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 {_IN_PERIOD} LIMIT $most) AS found")
 PAGE: Final = sql(
@@ -102,32 +105,29 @@ class Remaining(msgspec.Struct):
 
 async def is_noted(tx: Transaction, scope: Mapping[str, str], *, has_handler: bool) -> bool:
     """Whether `note_binding` has nothing to change, as at most starts."""
-    text = await state.read(tx, scope, SINCE_NOTE)
-    since, until = await previous_release.adopt_period(tx, scope, _time(text), is_known=text is not None)
-    return since is None if has_handler else bool(text) and until is None
+    if has_handler:
+        return await _read_since(tx, scope) is None
+    return bool(await state.read(tx, scope, SINCE_NOTE))
 
 
 async def note_binding(tx: Transaction, scope: Mapping[str, str], *, has_handler: bool) -> None:
     """Open or close the period, before a process stores results. Repeating this changes nothing."""
-    is_known = await state.read(tx, scope, SINCE_NOTE) is not None
-    since = _time(await state.setdefault(tx, scope, SINCE_NOTE, ""))
-    since, until = await previous_release.adopt_period(tx, scope, since, is_known=is_known)
+    since = await _lock_since(tx, scope)
     ((now,),) = await tx.fetch(NOW)
-    if since and (until or has_handler):
+    if since and has_handler:
         remaining = await read_closed(tx, scope)
-        remaining.periods.append(Period(since, until or now))
+        remaining.periods.append(Period(since, now))
         await write_closed(tx, scope, remaining)
-        since = None
     await state.write(tx, scope, SINCE_NOTE, "" if has_handler else (since or now).isoformat())
 
 
 async def read_remaining(tx: Transaction, scope: Mapping[str, str]) -> Remaining:
     """Like `read_closed`, but with the open period up to now."""
-    text = await state.read(tx, scope, SINCE_NOTE)
+    since = await _read_since(tx, scope)
     remaining = await read_closed(tx, scope)
-    since, until = await previous_release.adopt_period(tx, scope, _time(text), is_known=text is not None)
     if since:
-        remaining.periods.append(Period(since, until or (await tx.fetch(NOW))[0][0]))
+        ((now,),) = await tx.fetch(NOW)
+        remaining.periods.append(Period(since, now))
     return remaining
 
 
@@ -140,11 +140,9 @@ async def count(tx: Transaction, scope: Mapping[str, str], remaining: Remaining,
 
 
 async def give_up(tx: Transaction, scope: Mapping[str, str]) -> None:
-    is_known = await state.read(tx, scope, SINCE_NOTE) is not None
-    since = _time(await state.setdefault(tx, scope, SINCE_NOTE, ""))
-    since, until = await previous_release.adopt_period(tx, scope, since, is_known=is_known)
+    since = await _lock_since(tx, scope)
     ((now,),) = await tx.fetch(NOW)
-    await state.write(tx, scope, SINCE_NOTE, now.isoformat() if since and not until else "")
+    await state.write(tx, scope, SINCE_NOTE, now.isoformat() if since else "")
     await write_closed(tx, scope, Remaining())
 
 
@@ -163,6 +161,20 @@ async def write_closed(tx: Transaction, scope: Mapping[str, str], remaining: Rem
 
 def witness_of(scope: Mapping[str, str]) -> BoundStatement:
     return state.witness_of(scope, _REMAINING_NOTE)
+
+
+async def _read_since(tx: Transaction, scope: Mapping[str, str]) -> datetime | None:
+    """Return the beginning of the open period, if there is one."""
+    if (text := await state.read(tx, scope, SINCE_NOTE)) is not None:
+        return _time(text)
+    # Releases up to 0.13.0 have stored no periods, but they have noted a start without the earlier handler.
+    row = await tx.fetch_one(_HANDLER_REMOVED_AT, dict(scope))
+    return row[0] if row else None
+
+
+async def _lock_since(tx: Transaction, scope: Mapping[str, str]) -> datetime | None:
+    since = await _read_since(tx, scope)
+    return _time(await state.setdefault(tx, scope, SINCE_NOTE, since.isoformat() if since else ""))
 
 
 def _time(text: str | None) -> datetime | None:

@@ -293,17 +293,23 @@ def receiver(sh):
     sh("receiver rebuild-view")
     sh("receiver replay --missing --dry-run")
     sh("receiver replay --all")
-    # Both are steps of the upgrade.
-    sh.values["earlier"] = "--earlier" if sh.has("receiver replay --earlier") else "--all"
-    sh.values["mode"] = "--idempotent" if sh.has("receiver reprocess --idempotent") else ""
-    sh("receiver replay $earlier")
-    sh("receiver reprocess --run again --handler shop:nothing $mode")
-    sh("receiver reprocess --run broken --handler shop:absent $mode")
+    sh("receiver replay --earlier")
+    sh("receiver replay --unhandled --dry-run")
+    sh("receiver reprocess --run again --handler shop:nothing # without a mode")
+    sh("receiver reprocess --run again --handler shop:nothing --idempotent --dry-run")
+    sh("receiver reprocess --run again --handler shop:nothing --idempotent")
+    sh("receiver reprocess --run some --handler shop:nothing --idempotent --type work --since 2020-01-01T00:00:00Z")
+    sh("receiver reprocess --run broken --handler shop:absent --idempotent")
+    sh("receiver reprocess --run rebuilt --handler shop:on_result --rebuild results")
+    sh("receiver reprocess --run rebuilt --abandon")
+    sh("receiver bind --take-outbox")
     sh("receiver bind")
     sh("orbit sub show $consumed")
     sh("orbit sub deliveries $consumed --state acked")
     sh("receiver prune --older-than 1d --dry-run")
     sh("receiver prune --older-than 1d")
+    sh("receiver prune --keys --older-than 730d --dry-run")
+    sh("receiver prune --keys --key good")
     sh("receiver prune --older-than 1d --tasks # without its account")
     for flag in (" --dry-run", ""):
         sh(f"receiver prune --older-than 1d --tasks{flag}", ORBIT_RECEIVER_PRUNE_DSN=os.environ[INBOX])
@@ -341,6 +347,8 @@ def worker(sh):
 def outbox(sh):
     sh("receiver quarantine redeliver")
     sh("receiver dismiss")
+    for option in ("--gap", "--earlier", "--unhandled", "--missing"):
+        sh(f"receiver dismiss {option}")
     for name in ("retried", "discarded"):
         row = f"'{name}', '', 'work', '{{}}', 2, '', NULL, 'refused', NULL, NULL, 'why', '2026-01-01', '2026-01-01'"
         sql(INBOX, f"INSERT INTO receiver_outbox VALUES ({row})")

@@ -20,6 +20,7 @@ import sqlalchemy as sa
 from shell import DEADLINE_S, sql
 from sqlalchemy import orm
 from sqlalchemy.dialects import mysql
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from orbit.mysql.errors import DatabaseError, StatementFailed
 from orbit.sdk import Event
@@ -243,6 +244,17 @@ async def the_session_changes_a_row(tx, _, see):
     row = await tx.session.get(Row, 1, with_for_update=True)
     see(row.document)
     row.number += 1
+
+
+@handler
+async def a_joined_session(tx, _, see):
+    engine = create_async_engine(os.environ[INBOX].replace("mysql://", "mysql+aiomysql://"))
+    async with tx.join(async_sessionmaker(engine)) as session:
+        session.add(Row(id=1))
+        await session.commit()
+        await session.execute(things.insert().values(id=2))
+        await session.rollback()
+    see(await tx.fetch("SELECT id FROM things"))
 
 
 @handler

@@ -55,5 +55,10 @@ async def broken(_transaction, _event):
     raise ValueError
 
 
+async def breakable(_transaction, _event):
+    if "SHOP_IS_BROKEN" in os.environ:
+        raise ValueError
+
+
 async def nothing(_transaction, _event):
     pass

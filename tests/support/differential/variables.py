@@ -96,11 +96,7 @@ def observe(side, names, admin):
 async def warning_at_start(application):
     from orbit.mysql.dsn import DSN
     from orbit.mysql.lane import Lane
-
-    try:
-        from receiver.core.setup.startup import find_settings_left_out
-    except ImportError:  # up to 0.11.0
-        from receiver.setup.startup import find_settings_left_out
+    from receiver.core.setup.startup import find_settings_left_out
 
     dsn = application.receiver_dsn or await import_module("receiver.django.config").get_test_dsn_async()
     async with Lane(DSN.parse(dsn)) as lane:

@@ -23,10 +23,9 @@ class Reprocessor:
 
     def correct(self):
         """Each row must be corrected once."""
-        mode = " --idempotent" if self._site.offers("receiver reprocess", "--idempotent") else ""
         self._site.database.change("UPDATE bookings SET corrections = 0")
         before = dict.fromkeys(self._site.read_rows(), 1)
-        ended = self._site.run(self._command("correct") + mode)
+        ended = self._site.run(f"{self._command('correct')} --idempotent")
         found = self._site.database.sql("SELECT result, corrections FROM bookings")
         may_skip = self.may_be_incomplete or self._site.slip.is_elsewhere
         if any(times > 1 or (result in before and not times and not may_skip) for result, times in found):
@@ -36,16 +35,12 @@ class Reprocessor:
     def rebuild(self, meanwhile):
         """No row may be lost. If a slip leaves it unfinished, call `meanwhile`, and follow the advice of `status`."""
         before = Counter(self._site.read_rows())
-        if not self._site.offers("receiver reprocess", "--rebuild"):
-            self._rebuild_by_hand()
-        else:
-            command = f"{self._command('fill')} --rebuild bookings"
-            ended = self._site.run(command)
-            if ended.code == -signal.SIGKILL:
-                meanwhile()
-                ended = self._continue_as_advised()
-            if ended is not None:
-                self._check_admitted(ended)
+        ended = self._site.run(f"{self._command('fill')} --rebuild bookings")
+        if ended.code == -signal.SIGKILL:
+            meanwhile()
+            ended = self._continue_as_advised()
+        if ended is not None:
+            self._check_admitted(ended)
         if lost := before - Counter(self._site.read_rows()):
             self._failures.append(Failure("a rebuild loses rows", f"the results {sorted(lost)} have none"))
 
@@ -53,20 +48,6 @@ class Reprocessor:
         advised = commands_in(self._site.run_plainly("receiver status").output)
         command = next((command for command in advised if "--rebuild" in command), None)
         return command and self._site.run_plainly(command)
-
-    def _rebuild_by_hand(self):
-        """Follow the manual of 0.13.0, whose check is that the oldest event is still there."""
-        site = self._site
-        oldest = "SELECT COUNT(*) FROM receiver_task_views WHERE task_id = %s"
-        rows = site.read_rows()
-        if not rows or site.database.column(oldest, site.task_ids[min(rows)]) == [0] or site.slip.is_elsewhere:
-            return
-        was_receiving = site.is_receiving
-        site.stop_receiver()
-        site.database.change("DELETE FROM bookings")
-        site.run_plainly(self._command("fill"))
-        if was_receiving:
-            site.start_receiver()
 
     def _check_admitted(self, ended):
         if ended.code != 0 and not (self.may_be_incomplete or self._site.slip.is_elsewhere):

@@ -36,7 +36,6 @@ class Site:
         """How many processes the next start of the receiver has."""
         self.foreign_subscriptions = set()
         self.ever_broken = set()
-        self.task_ids = {}
         """By the number of the result."""
         self._installation = installation
         self.folder = folder
@@ -44,7 +43,6 @@ class Site:
         self._port = 0
         self._node = None
         self._receivers = []
-        self._helps = {}
         self._shells = {name: Shell(version) for name, version in installation.versions.items()}
         self.switch("calls").touch()
 
@@ -88,15 +86,6 @@ class Site:
         assert "error: unexpected" not in ended.output, f"{command}: {ended.output}"
         return ended
 
-    def offers(self, command, option):
-        """Whether the deployed commands have an option, which a release may lack."""
-        key = (self.code["commands"], command)
-        if key not in self._helps:
-            arguments = [*command.split(), "--help"]
-            self._helps[key] = self._shells[key[0]].run(arguments, {}, self._log(arguments)).output
-        return option in self._helps[key].split()
-
-    @property
     def may_have_died(self):
         """Whether a process may have been killed in the middle of this step."""
         return self.switch("crash").exists() or self.slip.has_killed

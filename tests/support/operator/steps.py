@@ -96,7 +96,7 @@ class Operator:
         cancelled = [result for result in self.ledger.results if result.retry_of is None]
         first = _choose([result for result in cancelled if result.number not in self.site.ever_broken], position)
         # A restored Orbit cannot know that the work is done.
-        if first is None or any(retry.is_forgotten for retry in self.ledger.retries_of(first)) or self._has_old("node"):
+        if first is None or any(retry.is_forgotten for retry in self.ledger.retries_of(first)):
             return
         self.site.run(f"orbit task retry {first.task_id}")
         before = datetime.now(UTC)
@@ -189,7 +189,7 @@ class Operator:
 
     def twin(self):
         """Somebody starts our handler under a second name, and closes that subscription after one result."""
-        if not self.site.is_receiving or self._has_old():
+        if not self.site.is_receiving:
             return
         name = {"RECEIVER_NAME": "twin", "CALLS": "calls-elsewhere"}
         before = set(self.site.read_subscriptions()) - self.site.foreign_subscriptions
@@ -205,12 +205,12 @@ class Operator:
 
     def stray(self, which):
         """Somebody starts a receiver on the database of `staging`, or on a `copy` of ours, which would get our rows."""
-        if self.site.is_receiving and not self._has_old():
+        if self.site.is_receiving:
             with self.site.stray_receiver(self.site.settings_of(which)) as has_started:
                 if has_started:
                     self.auditor.failures.append(Failure("a stray receiver starts", f"on the database of {which}"))
 
-    # Slips. Each takes the step that follows it. With a release's commands, which are not safe from them, it has none.
+    # Slips. Each takes the step that follows it.
 
     def twice(self, *step):
         self._take_with(Twice(), step)
@@ -283,11 +283,12 @@ class Operator:
         The way `stopped` is the manual's. With `running`, the receiver is left running, and pauses. With `meddling`,
         somebody also retries all refused results while the user's table is loaded, and the inbox is not. With
         `restarting`, a supervisor restarts the receiver at that moment, and a result arrives. With `hasty`, the
-        receiver is started without a replay, unless the backup is a release's.
+        receiver is started without a replay, unless the backup is from before 0.14.0.
         """
         if not self._backups:
             return
         backup, snapshot, version = _choose(self._backups, position)
+        has_last_table = "zzz_receiver_fence" in backup
         was_receiving = self.site.is_receiving
         if way in {"stopped", "hasty"}:
             self.site.stop_receiver()
@@ -296,7 +297,7 @@ class Operator:
         self.site.run_loops()
         if way == "meddling" and self.site.is_receiving:
             self.site.run("receiver quarantine retry --all")
-        if way == "restarting" and self.site.is_receiving and version == "new" and not self._has_old():
+        if way == "restarting" and self.site.is_receiving and has_last_table:
             self.kill()
             process = self.site.start_receiver("waiting for a restore")
             self.arrive()
@@ -305,12 +306,12 @@ class Operator:
         self.site.database.load({table: rows for table, rows in backup.items() if table >= "receiver_"})
         self.site.wait_for_start()
         if version != self.site.code["tables"]:
-            # The manual's step for a release's backup, which lacks the last table of a dump.
-            self.site.database.sql("DROP TABLE 0_receiver_fence, zzz_receiver_fence")
+            if not has_last_table:  # the manual's step for a backup from before 0.14.0
+                self.site.database.sql("DROP TABLE 0_receiver_fence, zzz_receiver_fence")
             self.site.migrate(self.site.database)
         self._observe()
         self.counts.note_restore(snapshot)
-        if way != "hasty" or version == "old":
+        if way != "hasty" or not has_last_table:
             self.site.run("receiver replay --missing")
         self._start_if(was_receiving)
 
@@ -346,16 +347,11 @@ class Operator:
         chosen = _choose(results, position)
         if option in {"--since", "--task"} and chosen is None:
             return
-        # The manual of 0.13.0 fetches earlier results with --all and --since.
-        is_narrow = option == "--missing" or (option == "--gap" and self.site.offers("receiver replay", option))
-        has_earlier = option == "--earlier" or (not is_narrow and self._has_old("commands"))
-        is_request = option == "--task" or (has_earlier and not self.ledger.has_given_up_earlier)
+        is_request = option == "--task" or (option == "--earlier" and not self.ledger.has_given_up_earlier)
         if option == "--since":
             option, results = f"--since {self._times[chosen.number].isoformat()}", results[chosen.number :]
         elif option == "--task":
             option, results = f"--task {chosen.task_id}", [chosen]
-        elif option in {"--gap", "--earlier"} and not self.site.offers("receiver replay", option):
-            option = "--all"
         process = self.site.run(f"receiver replay {option}")
         has_run = "applied=" in process.output or process.code == -signal.SIGKILL
         if is_request and has_run and not self.site.slip.is_elsewhere:
@@ -368,20 +364,15 @@ class Operator:
         self.adviser.follow_once()
 
     def dismiss(self, option=""):
-        """The option is `--gap` or `--earlier`. The manual of 0.13.0 gives up a gap without one."""
-        gives_up_gap = option == "--gap" or self._has_old("commands")
+        """The option is `--gap` or `--earlier`."""
         if option == "--earlier" and self.ledger.awaits_request:
             return
-        if option and not self.site.offers("receiver dismiss", option):
-            option = ""
-        self.adviser.run(f"receiver dismiss {option}".strip(), gives_up_gap=gives_up_gap)
+        self.adviser.run(f"receiver dismiss {option}".strip(), gives_up_gap=option == "--gap")
 
     def reprocess(self, mode=""):
         """The mode is `--idempotent` or `--rebuild`. While a rebuild is abandoned, a result arrives."""
         if mode == "--idempotent":
             self.reprocessor.correct()
-        elif self._has_old():
-            return
         elif mode == "--rebuild":
             self.reprocessor.rebuild(meanwhile=self.arrive)
         else:
@@ -403,18 +394,13 @@ class Operator:
             self.site.call("retention")
 
     def _take_with(self, slip, step):
-        self.site.slip = Slip() if self._has_old("commands") else slip
+        self.site.slip = slip
         self.take(" ".join(step))
         self.site.slip = Slip()
-
-    def _has_old(self, *roles):
-        """Whether a release has one of these roles, or by default any."""
-        return any(self.site.code[role] == "old" for role in roles or self.site.code)
 
     def _note_result(self, task_id, before, retry_of=None):
         number, event_id = len(self.ledger.results), self.site.read_result_id(task_id)
         self._times.append(before)
-        self.site.task_ids[number] = task_id
         self.ledger.results.append(Result(number, task_id, event_id, self._has_subscribed, retry_of))
 
     def _run_loops(self):

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.http.closing import Closing
 from orbit.protocol.http.permissions import Permission
+from orbit.protocol.json.values import format_time
 from orbit.server.decide.gap import CLOSE
 from orbit.server.records import closing as sql
-from orbit.server.records import previous_release
 from orbit.server.records.deliveries import LOCK_SUBSCRIPTION, MISS
 from orbit.server.records.retention import OPEN_SINCE
 from orbit.server.services import audit
@@ -64,8 +64,9 @@ async def close(platform: Platform, caller: Caller, subscription_id: str, *, dry
         if not (await load(tx, caller, subscription_id, lock=True)).closed:
             operation_key = None if key is None else key[0]
             ((since,),) = await tx.fetch(OPEN_SINCE, subscription)
-            details = {"given_up": given_up, "capped": capped, **previous_release.closing_details(operation_key, since)}
-            await audit.note(tx, caller, CLOSE, subscription_id, details)
+            # Nodes of 0.14.0 take the key and the time from this entry, unless it is older than `closed_at`.
+            repeated = {"operation_key": operation_key, "open_since": since and format_time(since)}
+            await audit.note(tx, caller, CLOSE, subscription_id, {"given_up": given_up, "capped": capped, **repeated})
             await tx.execute(sql.CLOSE, {**subscription, "closed_key": operation_key, "unfinished_since": since})
         return await load(tx, caller, subscription_id)
 

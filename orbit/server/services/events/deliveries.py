@@ -28,7 +28,7 @@ from orbit.server.decide import delivery as decide
 from orbit.server.decide.claim import ANY_ROOM, RetryRoom, retries_allowed, within
 from orbit.server.decide.delivery import Decision, Delayed, Facts, Phase, Step
 from orbit.server.records import deliveries as sql
-from orbit.server.records import previous_release, recording
+from orbit.server.records import recording
 from orbit.server.records.ledger import INSERT_RECORDED
 from orbit.server.services.caller import Caller
 from orbit.server.services.events.subscriptions import load_open
@@ -325,15 +325,14 @@ async def release(platform: Platform, subscription_id: str, release: Release) ->
     contradict each other, the first one counts.
     """
     proofs = [released.proof for released in release.deliveries]
-    releases = [_in_both_forms(released) for released in release.deliveries]
+    releases = [_with_cause_to_store(released) for released in release.deliveries]
     return await _settle(platform, subscription_id, proofs, partial(decide.release, releases))
 
 
-def _in_both_forms(released: Released) -> Released:
+def _with_cause_to_store(released: Released) -> Released:
     if (delay := released.delay) is None:
         return released
-    cause, discarded = previous_release.in_both_forms(delay.cause, discarded=delay.discarded)
-    return replace(released, delay=replace(delay, cause=cause, discarded=discarded))
+    return replace(released, delay=replace(delay, cause=sql.cause_to_store(delay.cause, discarded=delay.discarded)))
 
 
 async def renew(platform: Platform, subscription_id: str, renewal: Renew) -> Verdicts:

@@ -9,10 +9,11 @@ from msgspec import UNSET
 
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, STATE_OF
 from orbit.protocol.http.replay import EARLIER_GAP
+from orbit.protocol.json.values import format_time
 from orbit.server.decide import gap as decide
 from orbit.server.decide.gap import Ending, Gap, GapKind
 from orbit.server.records import gaps as sql
-from orbit.server.records import previous_release, subscriptions
+from orbit.server.records import subscriptions
 from orbit.server.records.deliveries import CLOCK, DISCARD
 from orbit.server.records.replay import HELD
 from orbit.server.services import audit
@@ -43,10 +44,8 @@ async def find_closed(tx: Transaction, caller: Caller, key: str, receiver: Recei
         if row.binding is not None:
             if decide.is_bound_to(row.binding, receiver):
                 return row.subscription_id if row.closed else None
-        elif row.closing is not None:  # its receiver has never started, so only the key tells whose it was
-            closing = await previous_release.adopt_closing(tx, row.subscription_id, row.closing)
-            if closing.operation_key == key:
-                return row.subscription_id
+        elif row.closing is not None and row.closing.operation_key == key:
+            return row.subscription_id  # its receiver has never started, so only the key tells whose it was
     return None
 
 
@@ -66,9 +65,8 @@ async def reopen(
 ) -> None:
     """Give a closed and locked subscription the `settings` of a new one, and begin its gap."""
     assert row.closing is not None, "it is closed"
-    closing = await previous_release.adopt_closing(tx, row.subscription_id, row.closing)
     gaps = await sql.read_gaps(tx, row.subscription_id)
-    since = decide.gap_start(closing, gaps, row.created_at, timedelta(seconds=transaction_s))
+    since = decide.gap_start(row.closing, gaps, row.created_at, timedelta(seconds=transaction_s))
     await tx.execute(sql.OPEN_AGAIN, {**settings, "subscription_id": row.subscription_id})
     await _begin(tx, caller, row.subscription_id, GapKind.CLOSED, since)
 
@@ -132,9 +130,8 @@ async def end(tx: Transaction, caller: Caller, row: SubscriptionRow, request: En
         await audit.note(tx, caller, decide.END_EARLIER, subscription_id, details)
     else:
         to_end = [gap for gap in decide.of_closings(gaps) if gap.ended_at is None]
-        await audit.note(
-            tx, caller, decide.END_GAP, subscription_id, {**previous_release.ending_details(request.number), **details}
-        )
+        # Nodes of 0.14.0 read `gap` from this entry.
+        await audit.note(tx, caller, decide.END_GAP, subscription_id, {"gap": request.number, **details})
     ((now,),) = await tx.fetch(CLOCK)
     for gap in to_end:
         await sql.write_gap(tx, subscription_id, gap._replace(ended_at=now, ending=ending))
@@ -156,7 +153,9 @@ async def _begin(
     closed_id: str | None = None,
 ) -> None:
     action = decide.REOPEN if kind is GapKind.CLOSED else decide.CONTINUE
-    await audit.note(tx, caller, action, subscription_id, previous_release.gap_details(since, closed_id))
-    number = await previous_release.read_gap_number(tx, subscription_id)
+    # Nodes of 0.14.0 read the gap from this entry, and take the entry's number for the gap's.
+    details = {"since": format_time(since)} | ({} if closed_id is None else {"closed_id": closed_id})
+    await audit.note(tx, caller, action, subscription_id, details)
+    ((number,),) = await tx.fetch(sql.LAST_AUDIT_NO)
     ((now,),) = await tx.fetch(CLOCK)
     await sql.write_gap(tx, subscription_id, Gap(number, kind, since, now, closed_id))

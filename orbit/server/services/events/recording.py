@@ -19,7 +19,7 @@ from orbit.protocol.json.values import new_id
 from orbit.server.decide.delivery import OVER, Facts, Spent
 from orbit.server.decide.gap import DISCARD
 from orbit.server.decide.recording import Edit, edit_for
-from orbit.server.records import deliveries, previous_release
+from orbit.server.records import deliveries
 from orbit.server.records import recording as sql
 from orbit.server.records.ledger import DELIVERY_COLUMNS, INSERT_RECORDED
 from orbit.server.records.replay import HOLD_TASKS, VISIBLE_TASKS
@@ -49,7 +49,8 @@ async def record(platform: Platform, caller: Caller, subscription_id: str, reque
     cause = None if request.cause is UNSET else parse_cause(request.cause, "cause")
     if request.after_discard and wanted is not DeliveryState.ACKED:
         raise InvalidValue("after_discard", "is only allowed with the state ACKED")
-    cause, after_discard = previous_release.in_both_forms(cause, discarded=bool(request.after_discard))
+    after_discard = bool(request.after_discard)
+    cause = deliveries.cause_to_store(cause, discarded=after_discard)
     event_ids = list(dict.fromkeys(request.event_ids))
 
     async def work(tx: Transaction) -> RecordedEvents:

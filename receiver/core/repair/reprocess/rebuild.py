@@ -12,7 +12,8 @@ The *opening* is one transaction. It deletes the rows, and calls the function un
 again. So a table is emptied once, and never for a function that fails at once or does not fill it, such as one that
 only updates the application's own rows. After a kill, the position says whether the opening has committed.
 
-Release 0.13.0 does not know the hold. So the opening and the last step also check that the inbox has not changed.
+A receiver whose account sees only the two tables of `schema.sql` cannot read the hold, and SQL by hand ignores it. So
+the opening and the last step also check that the inbox has not changed.
 """
 
 from __future__ import annotations
@@ -155,8 +156,8 @@ class Rebuild(ReprocessRun):
 
     def _inbox_has_changed(self) -> RepairRefused:
         return RepairRefused(
-            "results were stored or removed during the rebuild, as by a process of the previous release, which does"
-            " not pause. Stop all those, and start again with another name for --run"
+            "results were stored or removed during the rebuild, as by a receiver that sees only two tables, and so"
+            " does not pause. Stop all those, and start again with another name for --run"
         )
 
     async def _require_history(self, tx: Transaction) -> None:

@@ -38,7 +38,7 @@ def install():
     decision.retry_delay = lambda _attempt: 3600.0
     health.FIRST_PROBE_S = health.LONGEST_PROBE_S = 0.1
     fence.AFTER_STORING_S = 0.01
-    watch.START_S = 60.0  # only releases have it
+    watch.START_S = 60.0  # for 0.12.0, which stores the data of some histories
     watch.LossWatch.holds_back = property(lambda loss_watch: loss_watch.reason, _note_hold)
     horizon.CLOCK_MARGIN = timedelta(milliseconds=2)  # both databases have one clock
     asyncio.sleep, asyncio.timeout = _sleep, _timeout

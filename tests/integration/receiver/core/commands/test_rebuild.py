@@ -49,7 +49,7 @@ class Shop:
         self.lane = receiver.lane()
 
     async def store(self, key, **scope):
-        """This ignores a rebuild, as the previous release does."""
+        """This ignores a rebuild, as a receiver with only two tables does."""
         scope = SCOPE | scope
         event = make_event(1, key=key, queue_id=scope["queue_id"])
         await UncheckedStore(self.lane, **scope, on_result=Handler(adds)).apply(event)

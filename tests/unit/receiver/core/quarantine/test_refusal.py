@@ -14,7 +14,7 @@ from receiver.core.quarantine.refusal import (
     differing_members,
     split_detail,
 )
-from receiver.core.records.previous_release import MAX_DETAIL
+from receiver.core.records.old_requests import MAX_DETAIL
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 

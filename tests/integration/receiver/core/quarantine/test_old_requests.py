@@ -1,11 +1,11 @@
-"""Requests for a retry in the form that 0.13.0 reads and writes. The statements here have the effect of its own."""
+"""Requests for a retry in the old form. The statements here have the effect of those of 0.13.0."""
 
 from datetime import datetime
 
 import pytest
 
 from receiver.core.quarantine.rows import Quarantine, RetryNote
-from receiver.core.records import previous_release
+from receiver.core.records import old_requests
 from receiver.core.records.access import RowReader
 from receiver.core.repair.discards import discard_events
 from tests.integration.receiver.core.quarantine.test_rows import admit, conflict, opened
@@ -27,8 +27,8 @@ async def quarantine(request, receiver):
     return quarantine
 
 
-def adopter(quarantine: Quarantine, check=admit):
-    return previous_release.Adopter(RowReader(quarantine.lane, quarantine.scope, 30), check)
+async def adopt(quarantine: Quarantine, check=admit):
+    await old_requests.adopt_all(RowReader(quarantine.lane, quarantine.scope, 30), check)
 
 
 async def requests(quarantine):
@@ -39,7 +39,7 @@ async def requests(quarantine):
 async def test_a_stored_request_is_adopted(receiver, quarantine, has_note):
     (before,) = await quarantine.list_entries()
     await receiver.sql(f"UPDATE receiver_quarantine SET {', '.join([REQUEST, *[ADD_NOTE] * has_note])}")
-    await adopter(quarantine).adopt()
+    await adopt(quarantine)
     (entry,) = await quarantine.list_entries()
     assert (entry.is_retry_requested, entry.retry, await requests(quarantine)) == (
         True,
@@ -49,13 +49,15 @@ async def test_a_stored_request_is_adopted(receiver, quarantine, has_note):
     assert (entry.state, entry.detail, entry.message) == (before.state, before.detail, None)
 
 
-async def test_its_lease_keeps_this_release_out(receiver, quarantine):
+async def test_a_request_needs_no_old_form(receiver, quarantine):
+    (row,) = await receiver.sql("SELECT times_seen, discarded_at, detail FROM receiver_quarantine")
     await quarantine.request_retry([ONE])
-    await receiver.sql("UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP(6) + INTERVAL 1 HOUR")
-    assert not await quarantine.take_request(ONE, 3600, admit)
+    await receiver.sql("UPDATE receiver_quarantine SET times_seen = %s, discarded_at = %s, detail = %s", *row.values())
+    await adopt(quarantine)
+    assert await quarantine.take_request(ONE, 3600, admit)
 
 
-async def test_it_sees_a_request_and_a_lease_of_this_release(receiver, quarantine):
+async def test_a_request_and_a_lease_are_also_written_in_the_old_form(receiver, quarantine):
     is_leased = "last_seen_at > UTC_TIMESTAMP(6) + INTERVAL 1 MINUTE"
     seen = f"SELECT {is_leased} AS leased FROM receiver_quarantine WHERE {IS_REQUESTED}"
     await quarantine.request_retry([ONE])
@@ -66,33 +68,32 @@ async def test_it_sees_a_request_and_a_lease_of_this_release(receiver, quarantin
     assert await receiver.sql(seen) == []
 
 
-@pytest.mark.parametrize("is_adopted", [False, True])
-async def test_its_discard_withdraws_a_request(receiver, quarantine, is_adopted):
-    running = adopter(quarantine)
-    await running.adopt()
+async def test_a_stored_request_is_adopted_beside_an_earlier_note(receiver, quarantine):
+    await quarantine.note_retry([ONE])
+    await receiver.sql(f"UPDATE receiver_quarantine SET {REQUEST}")
+    await adopt(quarantine)
+    assert await requests(quarantine) == [ONE]
+
+
+async def test_a_stored_discard_withdraws_a_request(receiver, quarantine):
     await quarantine.request_retry([ONE])
     await receiver.sql("UPDATE receiver_quarantine SET times_seen = 1, discarded_at = UTC_TIMESTAMP(6)")
-    if is_adopted:
-        await running.adopt()
-        assert await requests(quarantine) == []
     assert not await quarantine.take_request(ONE, 3600, admit)
 
 
-async def test_a_discard_withdraws_its_request(receiver, quarantine):
+async def test_a_discard_withdraws_a_stored_request(receiver, quarantine):
     await receiver.sql(f"UPDATE receiver_quarantine SET {REQUEST}, {ADD_NOTE}")
     await discard_events(quarantine, ONE)
-    await adopter(quarantine).adopt()
+    await adopt(quarantine)
     (entry,) = await quarantine.list_entries()
     assert (entry.is_retry_requested, entry.times_seen, entry.retry) == (False, 3, NOTE)
 
 
 async def test_all_notes_are_adopted_page_by_page(receiver, quarantine, monkeypatch):
-    monkeypatch.setattr(previous_release, "PAGE_SIZE", 1)
+    monkeypatch.setattr(old_requests, "PAGE_SIZE", 1)
     await quarantine.keep(conflict(2))
     await receiver.sql(f"UPDATE receiver_quarantine SET discarded_at = '2026-01-03', {ADD_NOTE}")
-    running = adopter(quarantine)
-    for _ in range(2):
-        await running.adopt()
+    await adopt(quarantine)
     assert [entry.retry for entry in await quarantine.list_entries()] == [NOTE, NOTE]
 
 
@@ -102,7 +103,7 @@ async def test_an_unknown_type_is_adopted_unless_the_check_refuses(receiver, qua
 
     await receiver.sql("UPDATE receiver_quarantine SET detail = 'NoRoute at shop.py:7: no function'")
     with pytest.raises(PermissionError):
-        await adopter(quarantine, refuse).adopt()
+        await adopt(quarantine, refuse)
     assert await receiver.sql("SELECT 1 FROM receiver_retries") == []
-    await adopter(quarantine).adopt()
+    await adopt(quarantine)
     assert [entry.is_unknown_type for entry in await quarantine.list_entries()] == [True]

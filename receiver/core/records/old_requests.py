@@ -1,4 +1,4 @@
-"""The *old form* of `receiver_retries`, which releases up to 0.13.0 keep in the quarantine's own columns.
+"""The *old form* of `receiver_retries`, which releases up to 0.14.0 keep in the quarantine's own columns.
 
 | fact               | old form                                                              |
 | ------------------ | --------------------------------------------------------------------- |
@@ -7,23 +7,24 @@
 | the note           | the last line of `detail`                                             |
 | an unknown type    | `detail` begins with the exception's class                            |
 
-0.13.0 runs beside this release during a deploy, and knows only that form. If a request lacked it, 0.13.0's discard
-could not withdraw the request, and its retention would delete the event. So each change writes both forms. Where they
-differ, the old one is therefore the later, and is *adopted*. The same adopts the rows from before the migration, which
-the migrating account may not write.
+Rows from before `receiver_retries` have only that form, and the migrating account may not write them. So a receiver
+*adopts* them when it starts, and each change first adopts its own rows. A missing old form says nothing.
+
+A receiver of 0.14.0 withdraws each request that lacks the old form. So each change still writes it, with
+`_ADD_OLD_FORM`.
 """
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from receiver.core.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
-    from datetime import datetime
 
     from orbit.mysql.transaction import Transaction
     from receiver.core.records.access import RowReader
@@ -59,6 +60,8 @@ _DIFFERS: Final = " OR ".join(
     f"NOT (({old}) <=> {f'COALESCE(r.{name}, 0)' if name in {'pending', 'unknown_type'} else f'r.{name}'})"
     for name, old in _OLD_FORM.items()
 )
+_TO_ADOPT: Final = f"(r.pending IS NULL OR {_HAS_NOTE} OR {_IS_REQUESTED}) AND ({_DIFFERS})"
+"""Each change rewrites the old form. So one that differs is from a release that only had this form, and is later."""
 _KEY: Final = "consumer_name, queue_id, delivery_id"
 _BOTH_TABLES: Final = f"receiver_quarantine AS q LEFT JOIN receiver_retries AS r USING ({_KEY})"
 _WHERE_CHOSEN: Final = "WHERE $scope AND delivery_id IN ($ids)"
@@ -67,7 +70,7 @@ _LOCK: Final = sql(f"SELECT 1 FROM receiver_quarantine FORCE INDEX (PRIMARY) {_W
 _ADOPT: Final = sql(
     f"INSERT INTO receiver_retries ({_KEY}, {', '.join(_OLD_FORM)}) SELECT * FROM (SELECT /*+ INDEX(q PRIMARY) */"
     f" {_KEY}, {', '.join(f'{old} AS old_{name}' for name, old in _OLD_FORM.items())}"
-    f" FROM {_BOTH_TABLES} {_WHERE_CHOSEN} AND ({_DIFFERS})) AS adopted"
+    f" FROM {_BOTH_TABLES} {_WHERE_CHOSEN} AND {_TO_ADOPT}) AS adopted"
     f" ON DUPLICATE KEY UPDATE {', '.join(f'{name} = adopted.old_{name}' for name in _OLD_FORM)}"
 )
 # An assignment sees those before it, so each column is changed after all that depend on it.
@@ -84,14 +87,8 @@ _ADD_OLD_FORM: Final = sql(
     " q.detail = IF(requested_at IS NULL, detail,"
     f" CONCAT(LEFT(detail, {MAX_DETAIL}), {_NOTE_START}, requested_at, {_NOTE_MIDDLE}, refusals)) {_WHERE_CHOSEN}"
 )
-_ACTIVE_THAT_DIFFER: Final = sql(
-    f"SELECT /*+ INDEX(q by_state) */ delivery_id FROM {_BOTH_TABLES}"
-    f" WHERE $scope AND (discarded_at IS NULL OR discarded_at = {_LARGEST_TIME}) AND ({_DIFFERS})"
-    f" UNION SELECT delivery_id FROM {_BOTH_TABLES} WHERE $scope AND pending = 1 AND ({_DIFFERS})"
-)
-"""Look only at the rows that are open, or have a request in either form."""
 _PAGE: Final = sql(
-    f"SELECT /*+ INDEX(q PRIMARY) */ delivery_id, {_DIFFERS} FROM {_BOTH_TABLES}"
+    f"SELECT /*+ INDEX(q PRIMARY) */ delivery_id, {_TO_ADOPT} FROM {_BOTH_TABLES}"
     " WHERE $scope AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
 )
 
@@ -105,46 +102,17 @@ async def both_forms(tx: Transaction, scope: Mapping[str, str], delivery_ids: Co
     await tx.execute(_ADD_OLD_FORM, chosen)
 
 
-class Adopter:
-    """Adopts the rows that no change of this release touches, for a running receiver.
+async def adopt_all(rows: RowReader, check: Callable[[Transaction], Awaitable[object]]) -> None:
+    """Adopt the whole quarantine, page by page. Raises DatabaseError. Safe to cancel and to repeat.
 
     `check` must refuse a transaction during a restore, because a dump could not insert a row that is already there.
     """
 
-    def __init__(self, rows: RowReader, check: Callable[[Transaction], Awaitable[object]]) -> None:
-        self._rows, self._check = rows, check
-        self._after: str | None = ""
-        """The position of the one pass over all rows, or None after it. It finds the notes of discarded rows."""
+    async def adopt(delivery_ids: list[str], tx: Transaction) -> None:
+        chosen = {**rows.scope, "ids": delivery_ids}
+        await tx.together((_LOCK, chosen), (_ADOPT, chosen))
+        await check(tx)
 
-    async def adopt(self) -> None:
-        """Adopt all requests and open rows, and one page of the others. Raises DatabaseError. Safe to cancel."""
-        after = self._after
-        page = [] if after is None else await self._rows.fetch(_PAGE, after=after, most=PAGE_SIZE)
-        ids = {delivery_id for delivery_id, differs in page if differs}
-        ids.update(delivery_id for (delivery_id,) in await self._rows.fetch(_ACTIVE_THAT_DIFFER))
-        chosen = {**self._rows.scope, "ids": list(ids)}
-
-        async def work(tx: Transaction) -> None:
-            await tx.together((_LOCK, chosen), (_ADOPT, chosen))
-            await self._check(tx)
-
-        if ids:
-            await self._rows.lane.run(work, budget_s=self._rows.budget_s)
-        self._after = page[-1][0] if len(page) == PAGE_SIZE else None
-
-
-# 0.13.0 keeps no periods without a handler; see `records.unhandled`. But each of its starts notes a changed handler.
-_LAST_CHANGE: Final = sql("SELECT value, updated_at FROM receiver_state WHERE $scope AND name = 'configured_handler'")
-
-
-async def adopt_period(
-    tx: Transaction, scope: Mapping[str, str], since: datetime | None, *, is_known: bool
-) -> tuple[datetime | None, datetime | None]:
-    """Return the beginning of the open period, and its end if 0.13.0 has started with a handler since.
-
-    Unless the period `is_known`, it began when 0.13.0 started without the handler that it had before.
-    """
-    handler_name, changed_at = await tx.fetch_one(_LAST_CHANGE, dict(scope)) or (None, None)
-    if not is_known and handler_name == "":
-        return changed_at, None
-    return since, changed_at if since and changed_at and handler_name and changed_at > since else None
+    async for page in rows.pages(_PAGE, PAGE_SIZE):
+        if delivery_ids := [delivery_id for delivery_id, is_to_adopt in page if is_to_adopt]:
+            await rows.lane.run(partial(adopt, delivery_ids), budget_s=rows.budget_s)
