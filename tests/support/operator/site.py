@@ -36,7 +36,6 @@ class Site:
         """How many processes the next start of the receiver has."""
         self.foreign_subscriptions = set()
         self.ever_broken = set()
-        """By the number of the result."""
         self._installation = installation
         self.folder = folder
         self._numbers = count()
