@@ -4,7 +4,7 @@ MySQL commits each DDL statement separately. So a revision has exactly one state
 crash between the statement and the update of `alembic_version`, the next run repeats it. Never change an existing
 revision. `tables.py` has the result of all revisions, and a test compares both. There are no downgrades; restore a
 backup instead. A revision may add and may rewrite rows, but the last release's nodes go on using the schema. It is
-also repeated if it has not got its locks at once.
+also repeated if it has not got its locks at once. To fill in rows again, a revision calls an earlier one's `upgrade`.
 
 OceanBase begins with `oceanbase.sql`. Each later revision must run on both engines; see `present.collation`.
 An embedded schema begins with `records.baseline`. So each revision after 0043 names its table with `layout.table_name`,

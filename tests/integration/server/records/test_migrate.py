@@ -94,11 +94,11 @@ def test_the_names_of_the_files_lead_to_the_same_head_as_alembic() -> None:
     assert head_revision() == revisions()[-1]
 
 
-def test_every_revision_is_one_statement() -> None:
+def test_every_revision_is_one_statement_or_repeats_an_earlier_revision() -> None:
     scripts = ScriptDirectory.from_config(alembic_config())
     for script in scripts.walk_revisions():
         source = Path(script.path).read_text()
-        assert source.count("op.") == 1, script.path
+        assert source.count("op.") + source.count(".upgrade()") == 1, script.path
         assert ";" not in source, script.path
 
 
