@@ -127,7 +127,7 @@ def test_the_dashboard_shows_the_requests_and_their_notes(release, upgraded):
     def pages_with(text):
         return {name for name, page in shown.items() if text in page}
 
-    assert pages_with("being retried") == seen.names & {"requested"}
+    assert pages_with("being retried") == seen.names & REQUESTED
     if release.root.name in since(FIRST_WITH_CLOSING):
         assert pages_with("Retry requested, after") == {name for name in seen.names if "request" in name}
         assert pages_with("The retry that a person asked for has failed") == {"failed on request"}
