@@ -15,8 +15,6 @@ transactional = once if USES_ONCE else lambda function: function
 
 
 def write(word, seconds):
-    if word.startswith("failing") and not USES_ONCE:
-        raise LookupError(word)
     time.sleep(seconds)
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO ledger (word, uses_once) VALUES (%s, %s)", [word, USES_ONCE])

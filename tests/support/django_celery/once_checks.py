@@ -568,9 +568,10 @@ def test_it_is_a_plain_transaction_outside_of_a_task_and_in_an_exactly_once_body
     note("a"), note("a"), note.apply(["b"]).get()
     with pytest.raises(ZeroDivisionError):
         once(lambda: write("lost") and 1 / 0)()
+    assert (words(), sql("SELECT COUNT(*) FROM receiver_receipts")) == (list("aab"), [0])
     task(exactly_once=True)(once(write)).delay("c")
-    run(celery)
-    assert (words(), sql("SELECT COUNT(*) FROM receiver_receipts")) == (list("aabc"), [0])
+    assert run(celery) == ["SUCCEEDED"]
+    assert (words(), sql(f"SELECT COUNT(*) FROM receiver_receipts WHERE {IS_RECEIPT}")) == (list("aabc"), [1])
     assert "celery worker" not in caplog.text
 
 

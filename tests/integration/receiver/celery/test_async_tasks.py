@@ -127,4 +127,4 @@ async def test_eager_calls_can_be_nested(make_site):
 
 async def test_exactly_once_advises_once(site):
     with pytest.raises(NotAllowed, match=r"cannot be async.*once\(session="):
-        await site.ended(site.task(double, exactly_once=True).s(1))
+        await site.value(site.task(double, exactly_once=True).s(1))

@@ -199,39 +199,19 @@ def note(word, tx=None):
     return word
 
 
-@pytest.mark.parametrize("is_heard", [False, True])
-async def test_a_body_is_only_announced_to_listeners(site, monkeypatch, is_heard):
-    for signal in (signals.task_success, signals.task_postrun):  # the modules of other tests have connected some
-        monkeypatch.setattr(signal, "receivers", [])
-    body, heard = site.task(note, exactly_once=True), []
+async def test_a_task_with_exactly_once_runs_its_signals_itself(site):
+    task, heard = site.task(note, exactly_once=True), []
 
     def listen(result, **_):
-        heard.append((result, site.read("body")))
+        heard.append(result)
 
-    if is_heard:
-        signals.task_success.connect(listen, sender=site.app.tasks[body.name])
+    signals.task_success.connect(listen, sender=site.app.tasks[task.name])
     try:
-        await site.ended(body.s("a").set(task_id="body") | site.echo.s())
+        await site.ended(task.s("a") | site.echo.s())
     finally:
-        signals.task_success.disconnect(listen, sender=site.app.tasks[body.name])
-    assert [event.handler for event in site.events].count("celery.announce") == is_heard
-    assert (heard, site.calls) == ([("a", ("SUCCESS", "a"))] * is_heard, ["a"])
-
-
-async def test_the_end_of_a_body_is_rolled_back_with_it(site, shop):
-    body = site.task(note, exactly_once=True)
-    await to_thread(chord([body.s("a").set(task_id="body", link=site.echo.s())], site.echo.s()).apply_async)
-    await shop.sql(
-        "CREATE TRIGGER refuse BEFORE UPDATE ON receiver_outbox FOR EACH ROW"
-        " IF OLD.state = 'blocked' THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'the last write'; END IF"
-    )
-    try:
-        with pytest.raises(Exception, match=r"1644|the last write"):
-            await site.run()
-    finally:
-        await shop.sql("DROP TRIGGER refuse")
-    assert (await shop.notes(), await site.state("body"), await site.run()) == ([], "PENDING", [])
-    assert [row["succeeded"] for row in await shop.sql("SELECT succeeded FROM receiver_joins")] == [0]
+        signals.task_success.disconnect(listen, sender=site.app.tasks[task.name])
+    assert [event.handler for event in site.events] == [task.name, site.echo.name]
+    assert (heard, site.calls) == (["a"], ["a"])
 
 
 @pytest.mark.parametrize("order", ["FRS", "SRF", "RSF", "SFR"])

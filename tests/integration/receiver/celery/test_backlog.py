@@ -1,7 +1,7 @@
 """A backlog of `exactly_once` tasks with real workers: it stays in its queue, and survives the change to `once`."""
 
 import signal
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.long
 
 SLOTS = 2
 UNDER_WAY = 6 * SLOTS
-"""More slow tasks than a worker takes out of the queue: those in its slots, two rounds sent, and two held."""
+"""More slow tasks than a worker takes out of the queue at a time."""
 SEND = {"celery": "credit.delay(word, seconds)", "app": "app_credit.submit((word, seconds))"}
 CHAIN = {
     "celery": "(step.si('first') | step.si('second')).delay()",
@@ -80,27 +80,12 @@ async def test_a_chain_in_another_queue_overtakes_a_backlog(ledger, kind):
     assert not await ledger.count("orbit_tasks WHERE attempt_count > 1")
 
 
-@pytest.mark.parametrize(("kind", "workers"), [("app", 1), ("celery", 2)])
-async def test_a_pause_stops_a_backlog_behind_failing_bodies(ledger, kind, workers):
-    async with AsyncExitStack() as stack:
-        for _ in range(workers):
-            await stack.enter_async_context(ledger.working())
-        await ledger.send(kind, numbered("slow", 4) + numbered("failing", 4) + numbered("later", 400), 0.3)
-        await ledger.until(lambda words: len(words) > 2 * workers * UNDER_WAY)
-        await ledger.queue("pause", "credits")
-        before = len(await ledger.words())
-        taken = await ledger.count("orbit_tasks WHERE state <> 'WAITING'") - 4
-        assert taken <= before + workers * UNDER_WAY < 400
-        assert len(await ledger.until(lambda words: len(words) >= taken)) == taken
-        assert await ledger.count("receiver_quarantine") == 4
-
-
 @pytest.mark.parametrize("kind", SEND)
 async def test_a_rolling_deploy_changes_over_to_once_and_writes_each_row_once(ledger, kind):
-    words = [*numbered("failing", 2), *numbered("slow", 40)]
+    words = numbered("slow", 40)
     await ledger.send(kind, words, 0.3)
     async with ledger.working() as old:
-        await eventually(lambda: ledger.count("receiver_quarantine"), lambda count: count == 2)
+        await ledger.until(bool)
         await ledger.queue("pause", "credits")
         await ledger.send(kind, ["dying", "from-old-sender"])
         ledger.site.settings["USES_ONCE"] = True
@@ -110,8 +95,6 @@ async def test_a_rolling_deploy_changes_over_to_once_and_writes_each_row_once(le
             assert (await old.ended())[0] == 0
             assert not await ledger.count("ledger WHERE uses_once")
             await ledger.queue("resume", "credits")
-            for _ in range(2):
-                await ledger.site.manage("receiver", "quarantine", "resubmit", "--all")
             words += ["dying", "from-old-sender", "from-new-sender"]
             await ledger.until(lambda found: set(found) == set(words))
             for unfinished in ("orbit_tasks WHERE state <> 'SUCCEEDED'", "orbit_deliveries WHERE state <> 'ACKED'"):

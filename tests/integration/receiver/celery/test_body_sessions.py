@@ -29,24 +29,6 @@ def session(site, monkeypatch):
     return scoped_session(sessionmaker(engine_of(site.shop.run_dsn)))
 
 
-@pytest.mark.parametrize(
-    "cleanup", [None, *(pytest.param(name, marks=pytest.mark.long) for name in ("remove", "rollback", "in the body"))]
-)
-async def test_a_body_that_leaves_unflushed_changes_commits_nothing(site, session, cleanup):
-    if cleanup in {"remove", "rollback"}:
-        signals.task_postrun.connect(lambda **_: getattr(session, cleanup)(), weak=False)
-
-    def leaves(tx=None):
-        session.add(Note(said="lost"))
-        tx.session.add(Note(said="half of the work"))
-        if cleanup == "in the body":
-            session.remove()
-
-    with pytest.raises(Exception, match=f"unwritten changes at {__file__}"):
-        await site.value(site.task(leaves, exactly_once=True).s())
-    assert await site.shop.notes() == []
-
-
 async def test_a_body_can_discard_its_changes(site, session):
     def discards(tx=None):
         session.add(Note(said="discarded"))
@@ -54,18 +36,6 @@ async def test_a_body_can_discard_its_changes(site, session):
         tx.session.add(Note(said="kept"))
 
     await site.value(site.task(discards, exactly_once=True).s())
-    assert await site.shop.notes() == [(None, "kept")]
-
-
-@pytest.mark.long
-async def test_unflushed_changes_can_be_accepted(site, session, monkeypatch):
-    monkeypatch.setenv("RECEIVER_ACCEPT_OUTSIDE_WRITES", "1")
-
-    def leaves(tx=None):
-        session.add(Note(said="lost"))
-        tx.session.add(Note(said="kept"))
-
-    await site.value(site.task(leaves, exactly_once=True).s())
     assert await site.shop.notes() == [(None, "kept")]
 
 

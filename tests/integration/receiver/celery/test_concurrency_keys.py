@@ -72,8 +72,6 @@ async def test_retries_steps_and_tasks_sent_by_name_run_with_their_keys(site):
         ({"concurrency_key": ("secret", 7)}, None),
         ({}, ("secret", 7)),
         ({"concurrency_key": lambda args, kwargs: f"lock-{args[0]}"}, None),
-        ({"exactly_once": True}, None),
-        ({"exactly_once": True, "concurrency_key": None}, "secret"),
     ],
 )
 async def test_an_option_that_gives_no_key_is_refused(site, of_task, of_call):
@@ -105,8 +103,7 @@ async def test_only_a_call_shows_whether_some_functions_get_their_arguments(site
 
 @pytest.mark.long
 async def test_a_refused_option_fails_a_step_and_a_task_that_was_sent_by_name(site):
-    body = site.task(lambda: site.calls.append("ran"), exactly_once=True)
-    by_name = await send_by_name(site, body, concurrency_key="key")
+    by_name = await send_by_name(site, noting_task(site, concurrency_key=("account", 7)), 7)
     step = await site.ended(site.echo.s(1) | noting_task(site).s().set(concurrency_key=("account", 7)))
     assert ([await site.state(result.id) for result in (by_name, step)], site.calls) == (["FAILURE"] * 2, [1])
 

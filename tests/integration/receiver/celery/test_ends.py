@@ -1,21 +1,11 @@
 """A task ends once, whatever dies and whatever a person decides. One worker with Django and children runs all tests."""
 
 from asyncio import to_thread
-from functools import partial
 from uuid import uuid4
 
 import pytest
 from celery import chord
 
-from orbit.mysql.lane import Lane
-from orbit.sdk import OrbitClient
-from receiver.core.quarantine.rows import Quarantine
-from receiver.core.records.quarantine import QuarantineState
-from receiver.core.repair.results import discard_results, retry_results
-from receiver.core.settings import load_consume_settings
-from receiver.core.setup.subscribe import with_subscription
-from receiver.embedded.access import variables_for_node
-from receiver.embedded.node import EmbeddedNode
 from tests.support.database.admin import sql
 from tests.support.django_celery.site import Site
 from tests.support.processes.forked import python
@@ -318,90 +308,13 @@ async def test_a_terminated_member_fails_its_chord(flow, act):
 
 
 @long
-async def test_a_body_that_gives_up_fails_its_chord(flow):
-    await flow.send(flow.chord("raise", task=once))
+async def test_a_member_with_exactly_once_fails_its_chord_until_it_is_retried(flow):
+    await flow.send(flow.chord("raise", "return", task=once))
     assert (type(await flow.value()), await flow.states("next")) == (ValueError, ["FAILURE"])
     assert (flow.given("next"), len(flow.given("errback"))) == ([], 1)
-
-
-@long
-async def test_a_body_that_is_discarded_fails_its_chord_until_it_is_repaired(site, flow):
-    await to_thread(flow.chord("break", task=once).apply_async)
-    refused = "SELECT delivery_id FROM receiver_quarantine WHERE task_id = %s"
-    ((task_id, _),) = await eventually(flow.history)
-    ((delivery_id,),) = await eventually(lambda: sql(flow.dsn, refused, task_id))
-    assert (await flow.states())[0] == "PENDING"
-    await flow.command("receiver", "quarantine", "discard", delivery_id)
-    await flow.settle()
-    assert (type(await flow.value()).__name__, await flow.states("next")) == ("Discarded", ["FAILURE"])
-    flow.let_go("task")
-    await site.manage("receiver", "quarantine", "retry", delivery_id, "--include-discarded")
-    await flow.settle()
-    assert await flow.states() == await flow.states("next") == ["SUCCESS", "SUCCEEDED"]
+    await flow.decide("retry")
+    assert await flow.states() == ["SUCCESS", "FAILED", "SUCCEEDED"]
     assert (flow.given("next"), len(flow.given("errback"))) == ([[flow.id("other"), flow.id("task")]], 1)
-
-
-@pytest.fixture
-async def buttons(site):
-    """Yield the quarantine, and "Retry" and "Give up" as a web process has them."""
-    variables = {"ORBIT_RECEIVER_DSN": site.dsn.render()}
-    node = EmbeddedNode(variables, background=False, log_level="WARNING", connections=2)
-    try:
-        queue_id = await to_thread(node.start, lambda: False)
-        settings = await with_subscription(load_consume_settings(variables_for_node(node, queue_id, variables)))
-        async with OrbitClient(settings.url, settings.credentials) as client, Lane(site.dsn, name="page") as lane:
-            rows = Quarantine(lane, **settings.scope)
-            yield (
-                rows,
-                *(partial(one, client, settings.subscription_id, rows) for one in (retry_results, discard_results)),
-            )
-    finally:
-        await to_thread(node.stop)
-
-
-async def refused_body(flow, rows, is_ready=lambda _: True):
-    """Wait for the quarantine's entry of "task"."""
-    ((task_id, _),) = await eventually(flow.history)
-    (entry,) = await eventually(lambda: rows.search(task_id, None), lambda found: found and is_ready(found[0]))
-    return entry
-
-
-@long
-async def test_a_body_that_has_given_up_runs_once_for_each_request_until_its_chord_is_repaired(site, flow, buttons):
-    rows, retry, _ = buttons
-    await flow.send(flow.chord("give up, break", task=once))
-    calls = len(flow.given("task"))  # a body that fails in a group runs again alone
-    entry = await refused_body(flow, rows)
-    assert (entry.state, entry.has_given_up, entry.message) == (QuarantineState.DISCARDED, True, flow.id("task"))
-    chosen = [entry.delivery_id]
-
-    ends.note(flow.id("task:goes on"))
-    assert await retry(chosen) == set(chosen)
-    entry = await refused_body(flow, rows, lambda one: not one.is_retry_requested)
-    await flow.settle()
-    assert (entry.state, entry.has_given_up, entry.detail.split()[0]) == (QuarantineState.DISCARDED, True, "KeyError")
-    assert (len(flow.given("task")), type(await flow.value()), len(flow.given("errback"))) == (calls + 1, ValueError, 1)
-    assert entry.message == repr(flow.id("task"))
-    assert entry.message not in await site.manage("receiver", "quarantine", "show", entry.delivery_id)
-
-    flow.let_go("task")
-    assert await retry(chosen) == await retry(chosen) == set(chosen)
-    await flow.until_noted("next")
-    await flow.settle()
-    assert await flow.states() == await flow.states("next") == ["SUCCESS", "SUCCEEDED"]
-    assert (len(flow.given("task")), len(flow.given("next")), len(flow.given("errback"))) == (calls + 2, 1, 1)
-
-
-@long
-async def test_a_body_that_a_person_gives_up_twice_fails_its_chord_once(flow, buttons):
-    rows, _, discard = buttons
-    await to_thread(flow.chord("break", task=once).apply_async)
-    entry = await refused_body(flow, rows)
-    assert (entry.state, entry.message) == (QuarantineState.OPEN, repr(flow.id("task")))
-    assert await discard([entry.delivery_id]) == await discard([entry.delivery_id]) == {entry.delivery_id}
-    await flow.settle()
-    assert (type(await flow.value()).__name__, len(flow.given("errback"))) == ("Discarded", 1)
-    assert not (await refused_body(flow, rows)).has_given_up
 
 
 @long

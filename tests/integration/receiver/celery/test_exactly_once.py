@@ -1,7 +1,6 @@
-"""An `exactly_once` task under `receiver work`: steps that are published twice, Celery's retries, and the ways out."""
+"""A Celery task with `exactly_once`, without Django: kills, time limits, and Celery's own ways to end a task."""
 
 import importlib
-import json
 import sys
 from asyncio import to_thread
 from contextlib import asynccontextmanager
@@ -11,24 +10,29 @@ import pytest
 from celery import chain, chord
 
 from receiver.testing import run_tasks
-from tests.support.checkout import ROOT
-from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
+long = pytest.mark.long
+
 MODULE = "tests.support.receiver.celery_apps.exactly_once_jobs"
-WITHOUT_CELERY = f"""
-import runpy, sys
-sys.modules["celery"] = None
-runpy.run_path("{ROOT}/cmd/receiver", run_name="__main__")
-"""
+BACKENDS = pytest.mark.parametrize(
+    "backend", [pytest.param("receiver.celery:Backend", id="our backend"), pytest.param("", id="files", marks=long)]
+)
 
 
 @pytest.fixture
-def jobs(tmp_path, shop, monkeypatch):
+def backend():
+    """Without a name, the app keeps its results in files."""
+    return ""
+
+
+@pytest.fixture
+def jobs(tmp_path, shop, monkeypatch, backend):
     """The app, made anew for this test's folder."""
     monkeypatch.setenv("CELERY_ONCE", str(tmp_path))
+    monkeypatch.setenv("CELERY_ONCE_BACKEND", backend)
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", shop.dsn)
     module = importlib.import_module(MODULE)
     yield module
@@ -38,9 +42,9 @@ def jobs(tmp_path, shop, monkeypatch):
 
 
 @pytest.fixture
-def variables(tmp_path, node, credentials, receiver):
+def variables(tmp_path, node, credentials, receiver, backend):
     made = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
-    return made | {"RECEIVER_HANDLER": f"{MODULE}:app", "CELERY_ONCE": str(tmp_path)}
+    return made | {"RECEIVER_HANDLER": f"{MODULE}:app", "CELERY_ONCE": str(tmp_path), "CELERY_ONCE_BACKEND": backend}
 
 
 @asynccontextmanager
@@ -60,22 +64,44 @@ async def said(shop):
     return [one for _, one in await shop.notes()]
 
 
-async def ready(*results):
-    await eventually(lambda: to_thread(lambda: all(one.ready() for one in results)), bool, within_s=60)
+async def run(jobs, shop):
+    """Run all tasks without a worker, and return their states in Orbit."""
+    events = []
+    while more := await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False):
+        events += more
+    return [event.state for event in events]
+
+
+async def outcomes(*results):
+    return await to_thread(lambda: [(one.state, one.result) for one in results])
 
 
 async def at_rest(shop):
-    """Wait until each task of the outbox has a stored result."""
+    """Wait until each task of the outbox has a stored result, and return their states in Orbit."""
     query = "SELECT (SELECT COUNT(*) FROM receiver_outbox) - (SELECT COUNT(*) FROM receiver_task_views) AS waiting"
-    await eventually(lambda: shop.sql(query), lambda rows: rows[0]["waiting"] == 0, within_s=60)
+    await eventually(lambda: shop.sql(query), lambda rows: rows[0]["waiting"] == 0, within_s=90)
+    return {row["state"] for row in await shop.sql("SELECT state FROM receiver_task_views")}
 
 
-async def quarantined(variables):
-    (listed,) = await ran("quarantine list --json", variables=variables)
-    return [json.loads(line) for line in listed.out.splitlines()]
+@BACKENDS
+async def test_a_kill_between_the_commit_and_the_report_leaves_one_row_and_needs_no_review(jobs, variables, shop):
+    result = await to_thread(chain(jobs.pay.s("dies", "send"), jobs.record.s()))
+    async with working(variables):
+        assert await at_rest(shop) == {"SUCCEEDED"}
+    assert (journal(jobs, "died"), journal(jobs, "called")) == (["dies"], ["dies"])
+    assert await said(shop) == ["pay dies", "record dies", "sent dies"]
+    assert await outcomes(result.parent, result) == [("SUCCESS", "dies")] * 2
 
 
-@pytest.mark.long
+@long
+async def test_a_kill_before_the_commit_leaves_the_row_of_the_next_attempt(jobs, variables, shop):
+    await to_thread(jobs.pay.delay, "dies", "die")
+    async with working(variables):
+        assert await at_rest(shop) == {"SUCCEEDED"}
+    assert (journal(jobs, "died"), journal(jobs, "called"), await said(shop)) == (["dies"], ["dies"] * 2, ["pay dies"])
+
+
+@long
 async def test_a_step_that_is_published_again_is_one_task_but_an_id_can_be_used_again(jobs, variables, shop):
     step, record = jobs.step.s, jobs.record.s
 
@@ -105,148 +131,161 @@ async def test_a_step_that_is_published_again_is_one_task_but_an_id_can_be_used_
     ]
 
 
-@pytest.mark.long
-async def test_a_body_follows_celerys_count_and_countdown_and_then_fails_for_celery(jobs, variables, shop):
+@pytest.mark.parametrize(
+    ("name", "limit", "error"),
+    [
+        ("in Python", "soft_time_limit", "SoftTimeLimitExceeded"),
+        pytest.param("in a statement", "soft_time_limit", "SoftTimeLimitExceeded", marks=long),
+        pytest.param("in Python", "time_limit", "TimeLimitExceeded", marks=long),
+    ],
+)
+async def test_a_time_limit_rolls_the_task_back_and_its_child_goes_on(jobs, variables, shop, name, limit, error):
+    async with working(variables, "--concurrency", "1"):
+        await to_thread(jobs.record.delay, "before")  # so that the limit need not cover the child's first connection
+        await at_rest(shop)
+        result = await to_thread(jobs.limited.apply_async, [name], **{limit: 4})
+        await to_thread(jobs.record.delay, "after")
+        assert await at_rest(shop) == {"SUCCEEDED", "FAILED"}
+    ((state, raised),) = await outcomes(result)
+    assert (journal(jobs, "waits"), state, type(raised).__name__) == ([name], "FAILURE", error)
+    assert await said(shop) == ["record after", "record before"]
+
+
+@long
+async def test_a_task_that_catches_its_soft_time_limit_commits(jobs, variables, shop):
+    await to_thread(jobs.limited.apply_async, ["caught"], soft_time_limit=6)
+    async with working(variables):
+        assert await at_rest(shop) == {"SUCCEEDED"}
+    assert await said(shop) == ["begun caught", "cleaned up"]
+
+
+async def test_a_retry_rolls_back_and_can_have_other_arguments(jobs, shop):
+    result = await to_thread(jobs.flaky.delay, "changing", 0, 2)
+    assert await run(jobs, shop) == ["CANCELLED", "SUCCEEDED"]
+    assert (await outcomes(result), await said(shop)) == ([("SUCCESS", "changed")], ["changed after 1"])
+    assert len(journal(jobs, "on_retry changing")) == 1
+
+
+@long
+async def test_retries_follow_celerys_count_and_countdown(jobs, variables, shop):
     def send(*arguments):
         return to_thread(jobs.flaky.apply_async, arguments, link_error=jobs.errback.s())
 
     async with working(variables):
-        patient = await send("patient", 2, 2, 1.5)
-        await eventually(lambda: to_thread(journal, jobs, "on_retry patient"), bool)
-        assert (await ran("status", variables=variables))[0].code == 0, "a retry is no alarm"
-        many, spent, expected = await send("many", 12, 20), await send("spent", 9, 2), await send("expected", 0, 2)
-        await ready(patient, many, spent, expected)
-        await eventually(lambda: ran("status", variables=variables), lambda ended: ended[0].code == 0)
-        await eventually(lambda: to_thread(journal, jobs, "on_failure"), lambda lines: len(lines) == 2)
+        patient, many = await send("patient", 2, 2, 1.5), await send("many", 12, 20)
+        changing = await send("changing", 0, 2)
+        await at_rest(shop)
+        await eventually(lambda: ran("status", variables=variables), lambda ended: ended[0].code == 0)  # no alarm
+        spent, expected = await send("spent", 9, 2), await send("expected", 0, 2)
+        await at_rest(shop)
 
-    assert [one.state for one in (patient, many, spent, expected)] == ["SUCCESS", "SUCCESS", "FAILURE", "FAILURE"]
+    assert [one.state for one in (patient, many, changing, spent, expected)] == ["SUCCESS"] * 3 + ["FAILURE"] * 2
     assert (repr(spent.result), "in flaky" in spent.traceback) == ("OSError('spent')", True)
-    assert await said(shop) == ["many after 12", "patient after 2"]
-    # A last try that has shared its transaction with another one is confirmed alone.
-    assert {line.split()[0] for line in journal(jobs, "try spent")} == {"0", "1", "2"}
-    patient_tries = journal(jobs, "try patient")
-    last_times = dict(map(str.split, patient_tries)).values()
-    assert all(float(later) - float(earlier) >= 1.5 for earlier, later in pairwise(last_times))
+    assert await said(shop) == ["changed after 1", "many after 12", "patient after 2"]
+    assert [line.split()[0] for line in journal(jobs, "try spent")] == ["0", "1", "2"]
+    times = [float(line.split()[1]) for line in journal(jobs, "try patient")]
+    assert [later - earlier >= 1.5 for earlier, later in pairwise(times)] == [True, True]
     assert sorted(journal(jobs, "errback")) == ["['expected'] EOFError('expected')", "['spent'] OSError('spent')"]
 
-    # A task that has given up stays so, even if the restore has removed the note of it.
-    tries = journal(jobs, "try spent")
-    for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_quarantine", "notes"):
+    # A replay only calls the tries that have committed.
+    tries = len(journal(jobs, "try"))
+    for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", "notes"):
         await shop.sql(f"DELETE FROM {table}")
     await ran("replay --missing", variables=variables)
-    assert len(journal(jobs, "try patient")) > len(patient_tries), "the replay has not run"
-    assert journal(jobs, "try spent") == tries
+    assert await said(shop) == ["changed after 1", "many after 12", "patient after 2"]
+    assert (len(journal(jobs, "try")), len(journal(jobs, "errback"))) == (tries + 3, 2)
 
 
-@pytest.mark.long
-async def test_a_process_without_celery_refuses_to_discard_a_body(jobs, variables, tmp_path):
-    (tmp_path / "without_celery.py").write_text(WITHOUT_CELERY)
-    elsewhere = variables | {"PYTHONPATH": f"{ROOT}:{tmp_path}"}
-    del elsewhere["RECEIVER_HANDLER"]
-    defect = await to_thread(jobs.flaky.delay, "defect", 0, 2)
-    async with working(variables):
-        (entry,) = await eventually(lambda: quarantined(variables))
-        command = ("quarantine", "discard", entry["delivery_id"])
-        async with ReceiverProcess(*command, variables=elsewhere, module="without_celery") as process:
-            assert (await process.ended())[0] != 0
-        assert "Celery is installed" in " ".join(process.noise)
-        await ran(" ".join(command), variables=variables)
-        await ready(defect)
-    assert type(defect.result).__name__ == "Discarded"
-
-
-@pytest.mark.long
-async def test_other_exceptions_wait_for_a_person_whose_discard_reaches_celery(jobs, variables, shop):
-    defect = await to_thread(jobs.flaky.apply_async, ("defect", 0, 2), link_error=jobs.errback.s())
-    await to_thread(jobs.flaky.delay, "changing", 0, 2)
-    async with working(variables):
-        entries = await eventually(lambda: quarantined(variables), lambda found: len(found) == 2)
-        refused, failed = sorted(entries, key=lambda one: one["detail"])
-        assert ("other arguments" in refused["detail"], defect.state) == (True, "PENDING")
-        for _ in range(2):
-            await ran(f"quarantine discard {failed['delivery_id']}", variables=variables)
-        await ready(defect)
-        await eventually(lambda: to_thread(journal, jobs, "on_failure"), bool)
-    assert (defect.state, type(defect.result).__name__, await said(shop)) == ("FAILURE", "Discarded", [])
-    assert len(journal(jobs, "errback")) == 1
-    assert len(await shop.sql("SELECT 1 FROM receiver_outbox WHERE handler = 'celery.announce'")) == 1
-
-
-@pytest.mark.long
-async def test_a_worker_finishes_a_discard_that_a_dead_one_has_begun(jobs, variables, shop, platform_dsn):
-    await to_thread(jobs.flaky.delay, "defect", 0, 2)
-    async with working(variables) as worker:
-        (entry,) = await eventually(lambda: quarantined(variables), bool)
-        await shop.sql("UPDATE receiver_quarantine SET discarded_at = UTC_TIMESTAMP(6)")
-        await worker.logged(message("discarded event not stored"))
-        query = "SELECT 1 FROM deliveries WHERE delivery_id = %s AND state = 'DISCARDED'"
-        await eventually(lambda: admin.sql(platform_dsn, query, entry["delivery_id"]), bool, within_s=20)
-
-
-@pytest.mark.long
-async def test_a_body_that_cannot_commit_is_resubmitted_once_it_has_lost_the_option(jobs, variables, shop):
-    result = await to_thread(chain(jobs.slow.s("report"), jobs.record.s()))
-    async with working(variables):
-        (entry,) = await eventually(lambda: quarantined(variables), bool)
-    assert "quarantine resubmit" in " ".join((await ran("status", variables=variables))[0].said)
-    command = f"quarantine resubmit {entry['delivery_id']}"
-    assert (await ran(command, variables=variables))[0].code == 1
-
-    variables |= {"CELERY_ONCE_ORDINARY": "1"}
-    for again in ("quarantine resubmit --all", command):
-        (ended,) = await ran(again, variables=variables)
-        assert ended.code == 0, ended
-    async with working(variables):
-        await ready(result)
-        await at_rest(shop)
-        await eventually(lambda: ran("status", variables=variables), lambda ended: ended[0].code == 0)
-    assert (journal(jobs, "ordinary"), await said(shop)) == (["report"], ["record report"])
-
-
-@pytest.mark.long
-async def test_bodies_keep_to_the_concurrency_and_the_start_names_a_limit_that_cannot_hold(jobs, variables, shop):
-    for number in range(8):
-        await to_thread(jobs.alone.delay, number)
-    async with working(variables, "--concurrency", "1") as process:
-        await at_rest(shop)
-    lines = journal(jobs, "")
-    assert "begin" not in lines[1::2], lines
-    assert any("once.record" in line.get("setting", "") for line in process.log)
-
-
-async def test_a_test_sees_the_first_exception_or_follows_the_count(jobs, shop):
-    await to_thread(jobs.auto.delay)
-    with pytest.raises(KeyError):
-        await run_tasks(jobs.app, dsn=shop.dsn)
+@long
+async def test_autoretry_for_follows_the_count(jobs, shop):
     result = await to_thread(jobs.auto.apply_async, link_error=jobs.errback.s())
-    await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False)
-    assert journal(jobs, "try auto") == ["0", "0", "1", "2"]
+    await run(jobs, shop)
+    assert journal(jobs, "try auto") == ["0", "1", "2"]
     assert (result.state, journal(jobs, "errback"), await said(shop)) == ("FAILURE", ["[] KeyError('auto')"], [])
 
 
-async def test_a_body_that_rejects_itself_is_rolled_back_and_runs_again_without_on_retry(jobs, shop):
+@BACKENDS
+async def test_an_undeclared_exception_fails_the_task_and_calls_its_errback(jobs, shop):
+    result = await to_thread(jobs.flaky.apply_async, ("defect", 0, 2), link_error=jobs.errback.s())
+    assert await run(jobs, shop) == ["FAILED"]
+    assert repr(await outcomes(result)) == "[('FAILURE', ValueError('defect'))]"
+    assert journal(jobs, "errback") == ["['defect'] ValueError('defect')"]
+    assert journal(jobs, "on_failure") == ["defect ValueError('defect')"]
+    assert (len(journal(jobs, "try")), await said(shop)) == (1, [])
+
+
+@long
+async def test_a_task_that_rejects_itself_is_rolled_back_and_runs_again_without_on_retry(jobs, shop):
     result = await to_thread(jobs.rejecting.delay, "order")
-    await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False)
+    await run(jobs, shop)
     assert (journal(jobs, "rejected"), journal(jobs, "on_retry")) == (["order"], [])
     assert (result.state, await said(shop)) == ("SUCCESS", ["order"])
 
 
-async def test_each_chunk_is_one_body(jobs, shop):
-    result = await to_thread(jobs.record.chunks([(1,), (2,), (3,)], 2).apply_async)
-    await to_thread(jobs.record.map([4]).delay)
-    await run_tasks(jobs.app, dsn=shop.dsn)
-    assert await said(shop) == ["record 1", "record 2", "record 3", "record 4"]
-    assert [one.result for one in result.results] == [[1, 2], [3]]
+@BACKENDS
+async def test_ignore_and_replace_commit(jobs, shop):
+    ignored = await to_thread(chain(jobs.pay.s("a", "ignore"), jobs.record.s()))
+    replaced = await to_thread(chain(jobs.pay.s("b", "replace"), jobs.record.s()))
+    assert await run(jobs, shop) == ["SUCCEEDED"] * 4
+    assert await said(shop) == ["pay a", "pay b", "record b", "replacement b"]
+    assert await outcomes(ignored.parent, replaced) == [("PENDING", None), ("SUCCESS", "b")]
 
 
-async def test_a_body_that_fails_on_half_restored_tables_does_not_give_up(jobs, variables, shop):
-    async with working(variables) as worker:
-        await to_thread(jobs.looking.delay)
-        await eventually(lambda: to_thread(journal, jobs, "looking"), bool)
-        await shop.sql("UPDATE 0_receiver_fence SET raised_at = '2020-01-01' WHERE consumer_name <> ''")
-        (jobs.FOLDER / "loading").touch()
-        await worker.logged(message("failure of a task not recorded"))
-        (replayed,) = await ran("replay --missing", variables=variables)
-        assert replayed.code == 0, replayed
-        await eventually(lambda: said(shop), lambda found: found == ["found"], within_s=60)
-    assert journal(jobs, "on_failure") == []
+@BACKENDS
+async def test_ignore_and_a_replacement_survive_a_kill_after_the_commit(jobs, variables, shop):
+    ignored = await to_thread(chain(jobs.pay.s("dies-a", "ignore"), jobs.record.s()))
+    replaced = await to_thread(chain(jobs.pay.s("dies-b", "replace"), jobs.record.s()))
+    async with working(variables):
+        assert await at_rest(shop) == {"SUCCEEDED"}
+    assert sorted(journal(jobs, "died")) == sorted(journal(jobs, "called")) == ["dies-a", "dies-b"]
+    assert await said(shop) == ["pay dies-a", "pay dies-b", "record dies-b", "replacement dies-b"]
+    assert await outcomes(ignored.parent, replaced) == [("PENDING", None), ("SUCCESS", "dies-b")]
+
+
+@long
+@BACKENDS
+async def test_a_replay_brings_back_the_rows_of_ignore_replace_and_chunks(jobs, variables, shop):
+    for then in ("ignore", "replace", "send"):
+        await to_thread(jobs.pay.delay, then, then)
+    await to_thread(jobs.record.chunks([(1,), (2,), (3,)], 2).apply_async)
+    async with working(variables):
+        await at_rest(shop)
+    rows = await said(shop)
+    assert len(rows) == 8
+    for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", "notes"):
+        await shop.sql(f"DELETE FROM {table}")
+    (replay,) = await ran("replay --missing", variables=variables)
+    async with working(variables):
+        await eventually(
+            lambda: shop.sql("SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"), lambda left: not left
+        )
+        await eventually(lambda: said(shop), lambda found: len(found) >= len(rows))
+    assert (replay.code, await said(shop)) == (0, rows), replay
+    assert not await shop.sql("SELECT 1 FROM receiver_outbox WHERE state <> 'submitted'")
+
+
+async def test_each_item_of_a_chunk_has_its_own_transaction(jobs, shop):
+    result = await to_thread(jobs.record.chunks([(1,), (1,), (3,)], 2).apply_async)
+    await to_thread(jobs.flaky.starmap([("kept", 0, 0), ("defect", 0, 0), ("not reached", 0, 0)]).delay)
+    await run(jobs, shop)
+    assert await said(shop) == ["kept after 0", "record 1", "record 1", "record 3"]
+    assert [one.result for one in result.results] == [[1, 1], [3]]
+
+
+@long
+async def test_a_chunk_goes_on_after_a_kill_between_its_items(jobs, variables, shop):
+    names = ["a", "dies", "z"]
+    result = await to_thread(jobs.pay.chunks([(name, "send") for name in names], 3).apply_async)
+    async with working(variables):
+        assert await at_rest(shop) == {"SUCCEEDED"}
+    assert (journal(jobs, "died"), journal(jobs, "called")) == (["dies"], names)
+    assert await said(shop) == [f"{word} {name}" for word in ("pay", "sent") for name in names]
+    assert await outcomes(*result.results) == [("SUCCESS", names)]
+
+
+async def test_tasks_with_one_concurrency_key_take_turns(jobs, variables, shop):
+    for _ in range(3):
+        await to_thread(jobs.alone.delay, 7)
+    async with working(variables, "--concurrency", "3"):
+        assert await at_rest(shop) == {"SUCCEEDED"}
+    assert (journal(jobs, "turn"), await said(shop)) == (["begin account-7", "end"] * 3, ["alone 7"] * 3)

@@ -12,8 +12,9 @@ from receiver.app.gate import gate_of
 from receiver.app.revoked import RevocationLookup, RevocationReader
 from receiver.celery import app_of, joining
 from receiver.outbox.records.revocations import Target
-from receiver.testing import apply, run_tasks
+from receiver.testing import run_tasks
 from tests.support.processes.waiting import eventually
+from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.process import ReceiverProcess, receiver_variables
 
@@ -32,9 +33,13 @@ def jobs(tmp_path, shop, monkeypatch):
 
 
 @pytest.fixture
-def work(tmp_path, node, credentials, receiver):
-    variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
-    variables["CELERY_GATED"] = str(tmp_path)
+def variables(tmp_path, node, credentials, receiver):
+    made = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
+    return made | {"CELERY_GATED": str(tmp_path)}
+
+
+@pytest.fixture
+def work(variables):
     return lambda slots: ReceiverProcess("work", f"{MODULE}:app", "-c", str(slots), variables=variables)
 
 
@@ -189,16 +194,22 @@ async def test_a_stamp_revokes_the_tasks_that_have_it(jobs, shop):
     assert jobs.lines("ran") == ["8"]
 
 
-async def test_a_replay_brings_back_the_rows_of_a_body_whose_revocation_came_too_late(jobs, shop):
+@pytest.mark.long
+async def test_a_replay_brings_back_the_rows_of_a_task_whose_revocation_came_too_late(jobs, shop, work, variables):
+    async def at_rest():
+        query = "SELECT 1 FROM receiver_outbox LEFT JOIN receiver_task_views USING (task_id) WHERE task_version IS NULL"
+        await eventually(lambda: shop.sql(query), lambda rows: not rows, within_s=60)
+
     late, in_time = [await to_thread(jobs.credit.delay, name) for name in ("late", "in time")]
     await to_thread(in_time.revoke)
-    events = await run_tasks(jobs.app, dsn=shop.dsn)
-    await to_thread(late.revoke)
-    await run_tasks(jobs.app, dsn=shop.dsn)
-    await shop.sql("DELETE FROM notes")
-    for event in events:
-        await apply(app_of(jobs.app), event, dsn=shop.dsn, name="restored")
-    assert (await shop.notes(), late.state) == ([("", "late")], "SUCCESS")
+    async with work(1):
+        await at_rest()
+        await to_thread(late.revoke)
+        await at_rest()
+    for table in ("receiver_inbox", "receiver_task_views", "receiver_receipts", "notes"):
+        await shop.sql(f"DELETE FROM {table}")
+    (replay,) = await ran("replay --missing", variables=variables | {"RECEIVER_HANDLER": f"{MODULE}:app"})
+    assert (replay.code, await shop.notes(), late.state) == (0, [("", "late")], "SUCCESS")
 
 
 async def test_an_unknown_signal_is_refused(jobs, shop):

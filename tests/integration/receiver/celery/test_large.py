@@ -57,10 +57,8 @@ async def test_a_chord_gets_all_results(shop):
     assert (await lengths(shop), await stored(shop)) == ([3], 1)
 
 
-async def test_an_exactly_once_body_can_send_and_return_large_values_but_not_take_them(shop):
-    with pytest.raises(InvalidRequest, match="exactly_once"):
-        await to_thread(jobs.export.delay, TEXT)
-    await to_thread(jobs.export.s(MIB) | jobs.measure.s())
+async def test_a_task_with_exactly_once_can_take_send_and_return_large_values(shop):
+    await to_thread(jobs.export.s(MIB, TEXT) | jobs.measure.s())
     await run(shop)
     assert await lengths(shop) == [MIB, MIB + 1]
 
@@ -158,12 +156,19 @@ async def test_a_manual_retry_runs_and_a_restore_that_loses_a_message_is_announc
 
 
 @pytest.mark.long
-async def test_a_replay_of_a_body_sends_no_large_task_again(shop, receiver, variables):
+async def test_a_replay_of_a_task_with_exactly_once_sends_no_large_task_again(shop, receiver, variables):
     await to_thread(jobs.export.delay, MIB)
-    await ends(shop, 3)
+    await ends(shop, 2)
     query = "SELECT state, task_id FROM receiver_outbox WHERE handler <> 'large.export' ORDER BY task_id"
     sent = await eventually(lambda: shop.sql(query), lambda rows: all(row["task_id"] for row in rows))
-    for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_bodies", "notes"):
+    for table in (
+        "receiver_inbox",
+        "receiver_task_views",
+        "receiver_outbox",
+        "receiver_bodies",
+        "receiver_receipts",
+        "notes",
+    ):
         await receiver.sql(f"DELETE FROM {table}")
     replay = await ran.one("replay", "--all", variables=variables)
     assert (replay.code, await shop.sql(query), await lengths(shop)) == (0, sent, [MIB + 1])

@@ -31,7 +31,7 @@ for order in (1035, 1036, 1037):
 send_receipt.apply_async((1039,), countdown=3600)
 issue_invoice.apply_async((1040,), queue="mail")
 """
-SEND_BODIES = f"""
+SEND_VOUCHERS = f"""
 for order, name in enumerate(("good", "expired", "broken")):
     redeem.apply_async((order, {SECRET!r}), task_id=name, argsrepr="('****',)")
 """
@@ -159,19 +159,18 @@ async def test_a_review_sends_its_reader_to_the_result_backend(bookshop):
         assert "state needs_review" in await page_with(client, "label", "AsyncResult")
 
 
-async def test_a_body_is_only_a_success_after_its_commit(bookshop, chromium):
-    async with bookshop.working(SEND_BODIES) as (_, client), watched(chromium) as browser:
+async def test_a_task_with_exactly_once_fails_and_is_repeated_like_any_other(bookshop, chromium):
+    async with bookshop.working(SEND_VOUCHERS) as (_, client), watched(chromium) as browser:
         await page_with(client, "good", "state succeeded")
         assert "state succeeded" not in await page_with(client, "expired", "this voucher has expired")
-        assert "state succeeded" not in await page_with(client, "broken", "quarantine retry")
+        assert "state succeeded" not in await page_with(client, "broken", "task retry")
         await assert_no_page_has_the_secret(client)
-        assert "uncommitted=PENDING" in await bookshop.run("orbit task show broken")
-        assert "status=BODY_FAILED" in await bookshop.run("receiver show task expired", code=1)
+        assert "status=FAILED" in await bookshop.run("receiver show task expired", code=1)
         await bookshop.run("orbit task watch expired", code=1)
 
         await browser.open(f"{client.base_url}find?id=broken")
         assert "ConnectionError" in await browser.text()
-        command = await browser.page.locator("pre", has_text="quarantine retry").inner_text()
+        command = await browser.page.locator("pre", has_text="task retry").inner_text()
         bookshop.repaired.touch()
         await bookshop.run(command)
         await page_with(client, "broken", "state succeeded")

@@ -58,7 +58,7 @@ class Orders:
                 )
 
     async def lose(self, *tables):
-        for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", *tables):
+        for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", *tables):
             await self.sql(f"DELETE FROM {table}")
 
 

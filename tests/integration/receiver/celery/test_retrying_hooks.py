@@ -29,10 +29,10 @@ async def project(request, mysql):
     await to_thread(mysql.drop_database, database)
 
 
-async def run(project, hook, *, failures=1, **options):
+async def run(project, hook, *, task="book", failures=1, **options):
     """Return the status of each run, and how often the task is listed as failed."""
     task_id = str(uuid4())
-    await project.run(f"book.apply_async(({hook!r}, {failures}), task_id={task_id!r}, **{options})")
+    await project.run(f"{task}.apply_async(({hook!r}, {failures}), task_id={task_id!r}, **{options})")
     await eventually(lambda: sql(project.dsn, UNFINISHED), lambda rows: rows[0][0] == 0, within_s=90)
     history = json.loads(await project.command("show", "task", task_id, "--json"))["history"]
     failed = await project.command("tasks", "--state", "failed", "--json")
@@ -61,10 +61,5 @@ async def test_a_retry_outweighs_a_later_hard_limit(project):
 @pytest.mark.parametrize(
     "hook", ["on_failure", *(pytest.param(hook, marks=long) for hook in ("after_return", "task_failure"))]
 )
-async def test_a_final_exactly_once_failure_is_not_retried(project, hook):
-    task_id = str(uuid4())
-    await project.run(f"credit.apply_async(({hook!r}, 1), task_id={task_id!r})")
-    await eventually(lambda: sql(project.dsn, UNFINISHED), lambda rows: rows[0][0] == 0, within_s=90)
-    tasks = await sql(project.dsn, "SELECT handler, state FROM orbit_tasks WHERE labels LIKE %s", f"%{task_id}%")
-    assert sorted(tasks) == [("celery.announce", "SUCCEEDED"), ("retrying.credit", "SUCCEEDED")]
-    assert task_id in await project.command("tasks", "--state", "failed", "--json")
+async def test_a_hook_can_retry_a_task_with_exactly_once(project, hook):
+    assert await run(project, hook, task="credit") == (["RETRIED", "SUCCEEDED"], 0)

@@ -11,7 +11,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sdk import InvalidRequest
 from receiver import Router
-from receiver.celery import app_of, joining
+from receiver.celery import joining
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.database.admin import disconnect
 from tests.support.receiver.celery_apps import jobs
@@ -86,32 +86,24 @@ async def test_a_task_that_has_sent_its_retry_needs_no_review_if_the_result_back
 
 async def test_a_chain_goes_on_after_the_commit_of_its_body(shop):
     result = await to_thread(chain(jobs.credit.s(5), jobs.add.s(1)))
-    assert [name for name, *_ in await run(shop)] == ["jobs.credit", "celery.announce", "jobs.add", "jobs.add"]
+    assert [name for name, *_ in await run(shop)] == ["jobs.credit", "jobs.add", "jobs.add"]
     assert await said(shop) == ["added 5", "added 6", "credit 5"]
     assert (result.result, result.parent.result, jobs.heard) == (6, 5, [5])
 
 
 async def test_after_an_exception_of_a_body_nothing_is_left_and_nobody_is_told(shop):
     result = await to_thread(chain(jobs.credit.s(0), jobs.add.s(1)))
-    with pytest.raises(ZeroDivisionError):
-        await run(shop)
-    assert (await said(shop), len(await submitted(dsn=shop.dsn))) == ([], 1)
-    assert (result.parent.state, result.state, jobs.heard) == ("PENDING", "PENDING", [])
+    assert await run(shop, raise_errors=False) == [("jobs.credit", "CANCELLED", "CELERY_RETRY")]
+    assert (await said(shop), [one.handler for one in await submitted(dsn=shop.dsn)]) == ([], ["jobs.credit"] * 2)
+    assert (result.parent.state, result.state, jobs.heard) == ("RETRY", "PENDING", [])
 
 
 async def test_nobody_is_told_if_the_transaction_fails_after_the_body(shop):
-    async def wrapper(tx, event):
-        await app_of(jobs.app)(tx, event)
-        raise ConnectionError
-
-    result = await to_thread(jobs.credit.delay, 5)
-    (event, *_) = await run_tasks(jobs.app, dsn=shop.dsn)
-    result.forget()
-    jobs.heard.clear()
-    with pytest.raises(ConnectionError):
-        await apply(wrapper, event, dsn=shop.dsn, name="another")
-    assert (jobs.app.AsyncResult(result.id).state, jobs.heard) == ("PENDING", [])
-    assert (await said(shop), len(await submitted(dsn=shop.dsn))) == (["added 5", "credit 5"], 3)
+    result = await to_thread(chain(jobs.credit.s(jobs.UNSTORABLE), jobs.add.s(1)))
+    with pytest.raises(RuntimeError, match="once"):
+        await run(shop)
+    assert (await said(shop), len(await submitted(dsn=shop.dsn))) == ([], 1)
+    assert (result.parent.state, jobs.heard) == ("FAILURE", [])
 
 
 async def test_ignore_commits_a_body_without_a_state(shop):
@@ -160,7 +152,6 @@ async def test_what_is_not_offered_fails_at_once_and_writes_nothing(shop):
     control = jobs.app.control
     for error, call in (
         (InvalidRequest, lambda: jobs.add.delay("x" * 2**24, "")),
-        (InvalidRequest, lambda: jobs.credit.delay("x" * 270_000)),
         (NotImplementedError, control.pool_grow),
         (NotImplementedError, control.inspect().scheduled),
         (NotImplementedError, control.purge),

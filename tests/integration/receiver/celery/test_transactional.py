@@ -9,7 +9,7 @@ from celery import Celery, Task
 
 from orbit.sdk import InvalidConfiguration
 from receiver import Router
-from receiver.celery import app_of, joining
+from receiver.celery import joining
 from receiver.celery.sending.transactional import refuse_unreleased_locks
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.checkout import ROOT
@@ -65,17 +65,12 @@ async def test_each_call_of_a_result_function_sends_it_again(shop, choose):
     assert await sent(shop) == ["jobs.add", "jobs.add"]
 
 
-async def test_the_announcement_of_a_body_still_joins_its_transaction(shop, choose):
-    async def fails_afterwards(tx, event):
-        await app_of(jobs.app)(tx, event)
-        raise KeyError
-
-    choose(False)
-    await to_thread(jobs.credit.delay, 5)
-    (event, *_) = await run_tasks(jobs.app, dsn=shop.dsn)
-    with pytest.raises(KeyError):
-        await apply(fails_afterwards, event, dsn=shop.dsn, name="another")
-    assert await sent(shop) == ["celery.announce", "jobs.add", "jobs.add", "jobs.credit"]
+async def test_it_outlasts_the_rollback_of_a_task_with_exactly_once(shop, choose):
+    choose(True, False)
+    await to_thread(jobs.credit.delay, jobs.UNSTORABLE)
+    events = await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False)
+    assert [(event.handler, event.state) for event in events] == [("jobs.credit", "FAILED"), ("jobs.add", "SUCCEEDED")]
+    assert await shop.notes() == [("", f"added {jobs.UNSTORABLE}")]
 
 
 async def test_of_two_apps_that_have_the_task_the_option_of_the_sender_counts(shop, choose):

@@ -23,6 +23,13 @@ from receiver.testing import run_tasks
 PAIRS = {7: (1, 2)}
 RICH = [(Decimal("1.50"), datetime(2030, 1, 2, tzinfo=UTC), b"\xff"), {"tuple": [], "__type__": None}]
 BOTH = ["json", "pickle"]
+# How releases up to 0.14.0 have announced PAIRS. Such tasks can still be queued.
+END = {"state": "SUCCEEDED", "type": "application/json", "encoding": "utf-8", "value": "eyI3IjogWzEsIDJdfQ=="}
+PICKLED = {
+    "type": "application/x-python-serialize",
+    "encoding": "binary",
+    "value": b64encode(pickle.dumps(PAIRS)).decode(),
+}
 
 
 @pytest.fixture(autouse=True)
@@ -122,8 +129,14 @@ def conf(**given):
     return SimpleNamespace(**{"result_serializer": "json"} | given)
 
 
+def test_a_stored_end_keeps_its_types_without_pickle():
+    tagged = b64encode(b'["dict", 7, ["tuple", 1, 2]]').decode()
+    end = END | {"exact": {"type": "application/x-receiver-tagged-json", "encoding": "utf-8", "value": tagged}}
+    assert values.decode_return_value(end, conf(accept_content=["json"])) == PAIRS
+
+
 def test_a_worker_that_accepts_no_pickle_takes_the_other_form():
-    end = values.success_outcome(PAIRS, conf(accept_content=BOTH), ["json"], is_stored=True, is_passed_on=False)
+    end = END | {"exact": PICKLED}
     assert values.decode_return_value(end, conf(accept_content=BOTH)) == PAIRS
     assert values.decode_return_value(end, conf(accept_content=["json"])) == {"7": [1, 2]}
 
@@ -144,12 +157,9 @@ def test_a_replay_finds_the_digest_of_an_end_that_was_stored_without_exact():
         "properties": {"body_encoding": "utf-8", "delivery_info": {}},
         "queue": "celery",
     }
-    older = {"state": "SUCCEEDED", "type": "application/json", "encoding": "utf-8", "value": "eyI3IjogWzEsIDJdfQ=="}
-    end = values.success_outcome(PAIRS, conf(accept_content=BOTH), ["pickle"], is_stored=True, is_passed_on=True)
-    assert end.items() > older.items()
 
     def digest(end):
         ORIGIN.set(Origin("a reader", "an event"))
         return build_announcement(message, **end).options["labels"][DIGEST_LABEL]
 
-    assert Context().run(digest, end) == Context().run(digest, older)
+    assert Context().run(digest, END | {"exact": PICKLED}) == Context().run(digest, END)

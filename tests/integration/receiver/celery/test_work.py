@@ -107,7 +107,7 @@ async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_ala
         await process.ended()
     assert len(await shop.notes()) < len(expected), "the kill came too late"
     async with working(variables) as process:
-        await eventually(lambda: ends(shop), lambda found: len(found) >= 3 * len(numbers), within_s=120)
+        await eventually(lambda: ends(shop), lambda found: len(found) >= 2 * len(numbers), within_s=120)
         # A replay leaves a result that is not acknowledged to the next worker, which would not change its task.
         (started,) = await process.logged(message("consuming"))
         await eventually(
@@ -117,7 +117,7 @@ async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_ala
         )
     assert await shop.notes() == expected
 
-    for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "notes"):
+    for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", "notes"):
         await shop.sql(f"DELETE FROM {table}")
     _, status, accepted = await ran(
         "replay --missing",
@@ -129,10 +129,10 @@ async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_ala
     async with working(variables):
         await eventually(
             lambda: shop.sql("SELECT state FROM receiver_outbox"),
-            lambda rows: [row["state"] for row in rows] == ["submitted"] * 2 * len(numbers),
+            lambda rows: [row["state"] for row in rows] == ["submitted"] * len(numbers),
         )
     assert await shop.notes() == expected
-    assert len(await ends(shop)) == 3 * len(numbers)
+    assert len(await ends(shop)) == 2 * len(numbers)
     assert len(status.objects[0]["outbox_changed_keys"]) == 1, (
         "only one task had other arguments, but all had other ids"
     )

@@ -1,19 +1,23 @@
-"""A Celery app whose tasks crash, retry and give up around `exactly_once`.
+"""A Celery app whose tasks crash, retry and fail around `exactly_once`.
 
 CELERY_ONCE names a folder for the result backend, and for a journal of what no transaction takes back.
+CELERY_ONCE_BACKEND can name another result backend.
 """
 
 import os
+import signal
 import time
 from functools import partial
 from pathlib import Path
 
 from celery import Celery, Task, signals
-from celery.exceptions import Reject
+from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
+
+from orbit.sdk.runner.current import ATTEMPT
 
 FOLDER = Path(os.environ.get("CELERY_ONCE", "."))
-app = Celery("once", set_as_current=False)
-app.conf.update(broker_transport="receiver.celery:Transport", result_backend=f"file://{FOLDER.resolve()}")
+app = Celery("once", set_as_current=False, broker_transport="receiver.celery:Transport")
+app.conf.result_backend = os.environ.get("CELERY_ONCE_BACKEND") or f"file://{FOLDER.resolve()}"
 app.conf.update(worker_concurrency=2, result_chord_retry_interval=0.1)
 task = partial(app.task, shared=False)  # or every later app of the process would get these tasks
 
@@ -35,12 +39,32 @@ def is_first(name):
     return True
 
 
+def die_once(name):
+    if name.startswith("dies") and is_first(name):
+        journal(f"died {name}")
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
 class Telling(Task):
     def on_retry(self, error, _id, args, *_):
         journal(f"on_retry {args[0]} {error!r}")
 
     def on_failure(self, error, _id, args, *_):
         journal(f"on_failure {args[0]} {error!r}")
+
+
+class Dying(Task):
+    """Dies right after the COMMIT, before Celery has stored or sent anything."""
+
+    def __call__(self, name, *args, **kwargs):
+        try:
+            return super().__call__(name, *args, **kwargs)
+        finally:
+            die_once(name)
+
+    def on_replace(self, signature):
+        die_once(self.request.args[0])
+        return super().on_replace(signature)
 
 
 @task(name="once.step", acks_late=True, bind=True, max_retries=1, default_retry_delay=0)
@@ -52,9 +76,8 @@ def step(self, name, retry=False):
 
 @signals.task_postrun.connect
 def die_after_publishing(sender, args, **_):
-    if sender.name == step.name and args[0].startswith("dies") and is_first(args[0]):
-        journal(f"died {args[0]}")
-        os._exit(3)
+    if sender.name == step.name:
+        die_once(args[0])
 
 
 @task(name="once.record", exactly_once=True, time_limit=60)
@@ -63,11 +86,41 @@ def record(value, word="record", tx=None):
     return value
 
 
-@task(name="once.alone", exactly_once=True)
-def alone(number, tx=None):
-    journal("begin")
+@task(name="once.pay", exactly_once=True, bind=True, base=Dying)
+def pay(self, name, then="return", tx=None):
+    journal(f"called {name}")
+    note(tx, f"pay {name}")
+    if then == "send":
+        record.delay(name, "sent")
+    if then == "ignore":
+        raise Ignore
+    if then == "replace":
+        return self.replace(record.s(name, "replacement"))
+    if then == "die":
+        die_once(name)
+    return name
+
+
+@task(name="once.limited", exactly_once=True)
+def limited(name, tx=None):
+    note(tx, f"begun {name}")
+    try:
+        journal(f"waits {name}")
+        if name == "in a statement":
+            tx.execute("DO SLEEP(200)")
+        time.sleep(200)
+    except SoftTimeLimitExceeded:
+        if name != "caught":
+            raise
+        note(tx, "cleaned up")
+
+
+@task(name="once.alone", exactly_once=True, concurrency_key=lambda account: f"account-{account}")
+def alone(account, tx=None):
+    journal(f"turn begin {ATTEMPT.get().context.concurrency_key}")
+    note(tx, f"alone {account}")
     tx.execute("DO SLEEP(0.3)")
-    journal("end")
+    journal("turn end")
 
 
 @task(name="once.flaky", exactly_once=True, bind=True, base=Telling, autoretry_for=(KeyError,), throws=(EOFError,))
@@ -79,24 +132,13 @@ def flaky(self, name, failures, most, countdown=0, tx=None):
     if name == "defect":
         raise ValueError(name)
     if name == "changing":
-        raise self.retry(args=("changed", 0, 0))
+        raise self.retry(args=("changed", 0, 0), countdown=0)
     if self.request.retries < failures:
         raise self.retry(exc=OSError(name), countdown=countdown, max_retries=most)
     return name
 
 
-@task(name="once.looking", exactly_once=True, base=Telling, throws=(LookupError,))
-def looking(tx=None):
-    """At first, miss a row once the test says that a backup is being loaded."""
-    if is_first("looking"):
-        journal("looking")
-        while not (FOLDER / "loading").exists():
-            time.sleep(0.01)
-        raise LookupError
-    note(tx, "found")
-
-
-@task(name="once.auto", exactly_once=True, bind=True, autoretry_for=(KeyError,), max_retries=2)
+@task(name="once.auto", exactly_once=True, bind=True, autoretry_for=(KeyError,), max_retries=2, default_retry_delay=0)
 def auto(self, tx=None):
     journal(f"try auto {self.request.retries}")
     note(tx, "auto")
@@ -114,11 +156,3 @@ def rejecting(name, tx=None):
 @task(name="once.errback")
 def errback(request, error, _traceback):
     journal(f"errback {request.args[:1]} {error!r}")
-
-
-@task(name="once.changing", exactly_once=os.environ.get("CELERY_ONCE_ORDINARY") is None)
-def slow(name, tx=None):
-    if tx is not None:
-        raise TimeoutError
-    journal(f"ordinary {name}")
-    return name

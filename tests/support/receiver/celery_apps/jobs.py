@@ -27,6 +27,8 @@ if "CELERY_JOBS_STEPS" in os.environ:
     app.steps["worker"] |= {Broken, NeedsPool}
 heard = []
 """The successes that a base class was told of."""
+UNSTORABLE = 404
+"""For this amount, `credit` returns a value that no receipt can have, so that its transaction fails at the end."""
 
 
 def note(tx, said):
@@ -60,7 +62,7 @@ def credit(self, cents, tx=None):
     add.delay(cents, int(str(cents) == os.environ.get("CELERY_JOBS_CHANGED")))
     if cents < 0:
         raise Ignore
-    return cents // cents * cents
+    return object() if cents == UNSTORABLE else cents // cents * cents
 
 
 @app.task(name="jobs.moody", autoretry_for=(KeyError,), max_retries=1, default_retry_delay=0)

@@ -29,7 +29,7 @@ def echo(self, value, retries=0):
 
 
 @app.task(name="large.export", exactly_once=True)
-def export(length):
+def export(length, _padding=""):
     measure.delay("x" * (length + 1))
     return "x" * length
 

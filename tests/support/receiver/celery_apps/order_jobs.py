@@ -2,7 +2,7 @@
 
 from celery import Celery
 
-from receiver.core.handler.current import CURRENT_CALL
+from orbit.sdk.runner.current import ATTEMPT
 
 TABLES = (
     """CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(16) UNIQUE, state VARCHAR(16),
@@ -37,7 +37,7 @@ def pay_half(name, tx=None):
     """Whichever half completes the order sends its bonus."""
     tx.execute("UPDATE orders SET paid = paid + 50 WHERE name = :name", {"name": name})
     ((paid,),) = tx.fetch("SELECT paid FROM orders WHERE name = :name", {"name": name})
-    half = {"task_id": CURRENT_CALL.get().event.task_id, "name": name, "paid": paid}
+    half = {"task_id": ATTEMPT.get().context.task_id, "name": name, "paid": paid}
     tx.execute("INSERT INTO halves VALUES (:task_id, :name, :paid)", half)
     if paid == 100:
         bonus.delay(name)

@@ -1,7 +1,7 @@
 """A Celery app with our result backend, whose tasks act as their arguments say.
 
 A task notes its `word` in the file SITE_CALLS, with the value that it was given. Each call then does the next of its
-`acts`, or the last one again. A task waits, or is broken, until a test has noted the word `WORD:go`.
+`acts`, or the last one again. A task waits until a test has noted the word `WORD:go`.
 """
 
 import json
@@ -66,10 +66,6 @@ def _act(task, given=None, *, word, acts=("return",)):
                 note(f"{word}:updated")
             case "raise":
                 raise ValueError(word)
-            case "give up" if not noted(f"{word}:goes on"):
-                raise ValueError(word)
-            case "break" if not noted(f"{word}:go"):
-                raise KeyError(word)
             case "retry":
                 raise task.retry(countdown=0)
             case "replace":
@@ -84,7 +80,7 @@ def _define(name, **options):
 plain = _define("plain", base=Acting)
 late = _define("late", acks_late=True)
 watched = _define("watched")
-once = _define("once", exactly_once=True, throws=(ValueError,))
+once = _define("once", exactly_once=True)
 
 
 @on_success(watched)

@@ -80,7 +80,7 @@ class OwnLock(Task):
         ({"base": Base}, {}, ["exactly_once"]),
         ({"concurency_key": "account"}, {}, ["concurrency_key"]),
         ({"base": OwnLock}, {}, ["staticmethod"]),
-        ({"concurrency_key": "account", "exactly_once": True}, {}, ["@once"]),
+        ({"concurrency_key": "account", "exactly_once": True}, {}, []),
         ({"concurrency_key": lambda: "account"}, {}, []),
         ({"concurrency_key": lambda self, order, region="eu": order}, {}, []),
         ({"concurrency_key": lambda args, kwargs: args[0]}, {}, ["parameters"]),

@@ -8,10 +8,8 @@ from orbit.protocol.celery_names import LARGE_HANDLER, OTHER_QUEUE_HANDLER
 from orbit.protocol.limits import Limits
 from orbit.sdk.usercode.results import text_of
 from receiver import App
-from receiver.app import exactly_once
 from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER, PAYLOAD_VERSION
 from receiver.celery.worker.gate import CeleryGate
-from receiver.core.handler import hand_backs
 from receiver.flows.outcome import BackendState, MemberReport, NewChord, OutboxStep, TaskOutcome, build_result
 
 TASK_ID = "7" * 32
@@ -56,11 +54,6 @@ def test_a_value_for_the_result_backend_may_wait(gate):
 )
 def test_an_end_from_which_more_follows_is_urgent(gate, follows):
     assert not may_wait(gate, build_result(TaskOutcome(states=STATES, **follows), TASK_ID))
-
-
-@pytest.mark.parametrize("versions", hand_backs.CELERY_BODIES)
-def test_a_body_is_urgent(gate, versions):
-    assert not may_wait(gate, exactly_once.hand_back(TASK_ID, versions, {"headers": {}}))
 
 
 @pytest.mark.parametrize("handler", [ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER])
