@@ -1,10 +1,12 @@
 """Errbacks with `exactly_once` that Celery would call inline. With `run_tasks`; test_ends.py has a child that dies."""
 
+import json
 from asyncio import to_thread
 
 import pytest
 from celery import chord
 from celery.exceptions import ChordError
+from kombu import serialization
 
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
@@ -71,8 +73,19 @@ async def test_an_errback_can_retry(site):
 
 
 @long
-async def test_an_errback_runs_although_the_arguments_do_not_fit(site):
-    result = await site.ended(site.task(charge).s("x" * 300_000).on_error(refund_of(site).s()))
+async def test_an_errback_gets_large_arguments(site):
+    await site.ended(site.task(charge).s("x" * 2_000_000).on_error(refund_of(site).s()))
+    assert [len(request.args[0]) for request, *_ in site.calls] == [2_000_000]
+
+
+@long
+async def test_an_errback_runs_although_its_serializer_cannot_write_the_arguments(make_site):
+    site = make_site(accept_content=["json", "own"])
+    serialization.register("own", json.dumps, lambda text: [[{1, 2}], *json.loads(text)[1:]], "application/x-own")
+    try:
+        result = await site.ended(site.task(charge, serializer="own").s().on_error(refund_of(site).s()))
+    finally:
+        serialization.unregister("own")
     assert [(request.id, request.args) for request, *_ in site.calls] == [(result.id, None)]
 
 

@@ -16,6 +16,7 @@ from receiver.core.restore.fence import Fence
 from receiver.core.retention.retention import RetentionJob
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.subscribe import with_subscription
+from receiver.receipts.values import VALUE_BYTES
 from receiver.testing import run_tasks, submitted
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps import large_value_jobs as jobs
@@ -24,6 +25,7 @@ from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
 
 MIB = 1024 * 1024
+LONGEST_RETURNED = VALUE_BYTES - len('""')
 TEXT = "结果 '\\\" %s :name \U0001f600" * 20_000
 
 
@@ -58,9 +60,16 @@ async def test_a_chord_gets_all_results(shop):
 
 
 async def test_a_task_with_exactly_once_can_take_send_and_return_large_values(shop):
-    await to_thread(jobs.export.s(MIB, TEXT) | jobs.measure.s())
+    await to_thread(jobs.export.s(LONGEST_RETURNED, TEXT) | jobs.measure.s())
     await run(shop)
-    assert await lengths(shop) == [MIB, MIB + 1]
+    assert await lengths(shop) == [LONGEST_RETURNED, LONGEST_RETURNED + 1]
+
+
+@pytest.mark.long
+async def test_but_it_cannot_return_more_than_a_receipt_holds(shop):
+    result = await to_thread(jobs.export.delay, LONGEST_RETURNED + 1)
+    assert await run(shop) == [("large.export", "TASK_RAISED")]
+    assert f"more than {VALUE_BYTES} bytes" in str(await to_thread(lambda: result.result))
 
 
 async def test_a_message_commits_with_its_session(shop):
@@ -157,7 +166,7 @@ async def test_a_manual_retry_runs_and_a_restore_that_loses_a_message_is_announc
 
 @pytest.mark.long
 async def test_a_replay_of_a_task_with_exactly_once_sends_no_large_task_again(shop, receiver, variables):
-    await to_thread(jobs.export.delay, MIB)
+    await to_thread(jobs.export.delay, LONGEST_RETURNED)
     await ends(shop, 2)
     query = "SELECT state, task_id FROM receiver_outbox WHERE handler <> 'large.export' ORDER BY task_id"
     sent = await eventually(lambda: shop.sql(query), lambda rows: all(row["task_id"] for row in rows))
@@ -171,7 +180,7 @@ async def test_a_replay_of_a_task_with_exactly_once_sends_no_large_task_again(sh
     ):
         await receiver.sql(f"DELETE FROM {table}")
     replay = await ran.one("replay", "--all", variables=variables)
-    assert (replay.code, await shop.sql(query), await lengths(shop)) == (0, sent, [MIB + 1])
+    assert (replay.code, await shop.sql(query), await lengths(shop)) == (0, sent, [LONGEST_RETURNED + 1])
 
 
 @pytest.mark.long

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 
 import pytest
 from celery import Celery, Task, chord
-from kombu import serialization
 from kombu.exceptions import ContentDisallowed
 
 from receiver.celery.messages import values
@@ -30,31 +29,6 @@ PICKLED = {
     "encoding": "binary",
     "value": b64encode(pickle.dumps(PAIRS)).decode(),
 }
-
-
-@pytest.fixture(autouse=True)
-def own_serializer():
-    """An application's own, which knows a class that JSON does not."""
-
-    def dumps(value):
-        return serialization.dumps(value, "json")[2]
-
-    def with_fractions(value):
-        if isinstance(value, list | tuple):
-            return [with_fractions(one) for one in value]
-        return f"fraction {value}" if isinstance(value, Fraction) else value
-
-    def from_fractions(value):
-        if isinstance(value, list):
-            return [from_fractions(one) for one in value]
-        return Fraction(value.split()[1]) if str(value).startswith("fraction ") else value
-
-    def loads(text):
-        return from_fractions(serialization.loads(text, "application/json", "utf-8"))
-
-    serialization.register("own", lambda value: dumps(with_fractions(value)), loads, "application/x-own")
-    yield
-    serialization.unregister("own")
 
 
 @pytest.fixture
@@ -108,14 +82,18 @@ def settings(task, result, accept, **more):
         (PAIRS, settings("json", "json", ["json"]), {"7": [1, 2]}),
         (PAIRS, settings("json", "pickle", ["json"], result_accept_content=["pickle"]), {"7": [1, 2]}),
         (RICH, settings("json", "json", ["json"]), [list(RICH[0]), RICH[1]]),
-        (Fraction(1, 3), settings("pickle", "json", BOTH, task_ignore_result=True), Fraction(1, 3)),
-        (Fraction(1, 3), settings("own", "json", ["own"], task_ignore_result=True), Fraction(1, 3)),
     ],
 )
 async def test_everybody_gets_the_value_as_without_the_option(observe, value, given, next_step):
     without, with_it = await observe(value, given)
     assert {f"on_success {value!r}", f"step {next_step!r}", f"link {next_step!r}"} <= set(without)
     assert with_it == without
+
+
+async def test_a_value_that_only_pickle_can_write_fails_the_task_because_no_receipt_can_have_it(observe):
+    without, with_it = await observe(Fraction(1, 3), settings("pickle", "pickle", BOTH))
+    assert "step Fraction(1, 3)" in without
+    assert with_it == ["backend <class 'RuntimeError'>"]
 
 
 @pytest.mark.filterwarnings("ignore:Exception raised outside body")

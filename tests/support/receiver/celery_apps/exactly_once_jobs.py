@@ -145,7 +145,7 @@ def auto(self, tx=None):
     raise KeyError("auto")
 
 
-@task(name="once.rejecting", exactly_once=True, base=Telling)
+@task(name="once.rejecting", exactly_once=True, acks_late=True, base=Telling)
 def rejecting(name, tx=None):
     note(tx, name)
     if is_first(name):
