@@ -66,10 +66,6 @@ class Join(SessionBinding):
             if (transaction := session.get_transaction()) is not None:  # it may have begun before the block
                 self.take_over(transaction)
 
-    def take_over(self, transaction: SessionTransaction) -> None:
-        if transaction.parent is None:  # the others get their connections from it
-            super().take_over(transaction)
-
     def connect(self, transaction: SessionTransaction, default_connect: Connect, bind: Any, options: Any) -> Connection:
         session = transaction.session
         if not self.can_cover(session, bind):

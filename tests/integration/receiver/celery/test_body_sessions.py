@@ -76,3 +76,21 @@ async def test_a_body_lets_its_own_session_join(make_site, eager):
     task = site.task(write, exactly_once=True)
     await (to_thread(lambda: task.delay().get()) if eager else site.value(task.s()))
     assert await site.shop.notes() == [(None, "COMMITTED"), (None, "FLUSHED")]
+
+
+async def test_a_savepoint_of_a_joined_session_undoes_all_its_statements(site):
+    factory = sessionmaker(engine_of(site.shop.run_dsn))
+
+    def write(tx=None):
+        with tx.join(factory) as session:
+            session.add(Note(said="kept"))
+            savepoint = session.begin_nested()
+            for said in ("first", "second"):
+                session.add(Note(said=said))
+                session.flush()
+                session.execute(text("INSERT INTO notes (said) VALUES ('plain')"))
+            savepoint.rollback()
+            session.commit()
+
+    await site.value(site.task(write, exactly_once=True).s())
+    assert await site.shop.notes() == [(None, "kept")]
