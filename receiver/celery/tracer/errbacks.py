@@ -141,4 +141,15 @@ def restore_arguments(task: Any, request: Mapping[str, Any], args: tuple[Any, ..
     error = task.backend.exception_to_python(exception_fields["exception"])
     vars(error).update(exception_fields["attributes"])
     fields, _, *other_args = args
+    task.signature_from_request = partial(_signature_for_retry, task)
     return (Context(fields), error, *other_args)
+
+
+def _signature_for_retry(task: Any, request: Any = None, args: Any = None, *more: Any, **options: Any) -> Any:
+    """Undo `restore_arguments`, because `retry` sends the arguments of the call, and JSON cannot write these."""
+    request = task.request if request is None else request
+    if args is None and request.get(_EXCEPTION_HEADER) is not None:
+        failed, error, *other_args = request.args
+        args = (vars(failed), failures.truncate_text(str(error)), *other_args)
+        options.setdefault("argsrepr", request.get("argsrepr"))
+    return type(task).signature_from_request(task, request, args, *more, **options)
