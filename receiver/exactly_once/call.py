@@ -54,9 +54,11 @@ def call_once(function: Callable[..., Any], call: Callable[[Any], Any], *, is_as
             return async_to_sync(await_with_tx)(tx, call) if is_async else call_with_tx(tx, call)
 
     token = ORIGIN.set(origin)
+    run.is_in_exactly_once = True
     try:
         return dispatch_call(choice.transaction, in_transaction, (), {}, key="", digest=None)
     finally:
+        run.is_in_exactly_once = False
         origin.has_ended = True
         ORIGIN.reset(token)
 

@@ -77,6 +77,8 @@ class Run:
         self._committed = self._found = 0
         self.is_wholly_in_once = False
         """Whether `@once` is known to wrap the task's whole function."""
+        self.is_in_exactly_once = False
+        """Whether the function of a task with that option is running."""
         self.places_without_key: dict[str, object] = {}
         """Maps `scope` to the first place that has called `first_time` without a key, as (code object, line number)."""
 

@@ -56,7 +56,7 @@ class Step:
         Raises RuntimeError for a wrong use. If the attempt must stop, as after a cancellation or during a shutdown of
         its worker, the checks of `run` raise the exception that ends it.
         """
-        if (run := self._run) is None:
+        if (run := self._run) is None or run.is_in_exactly_once:  # the task's own receipt covers the step
             return True
         run.check_can_have_receipt("first_time")
         # A task has one receipt without a key. If the work has failed and an `except` block took that receipt to record
