@@ -291,7 +291,7 @@ def test_tasks_commit_with_the_call_also_those_of_delay_on_commit(in_task, task)
     def work():
         with suppress(AssertionError):
             once(send, key="first")("lost", fails=True)
-        once(send)("sent", fails=False)
+        once(send, key="second")("sent", fails=False)
 
     in_task(work)
     assert words() == ["sent at once", "sent on commit"]

@@ -38,8 +38,10 @@ async def test_a_canvas_comes_to_its_value_and_no_table_reveals_it(shop, name):
 
 
 @pytest.mark.parametrize("name", ["exception", "retry and progress", "body", "exception of a body"])
-async def test_celerys_log_lines_do_not_reveal_it(shop, caplog, name):
+async def test_celerys_log_lines_do_not_reveal_it(shop, caplog, monkeypatch, name):
     caplog.set_level(logging.INFO, "celery")
+    for task in jobs.celery.tasks.values():  # a tracer only logs successes if the level allowed it when it was built
+        monkeypatch.setattr(task, "__trace__", None)
     canvas, _ = CANVASES[name](SECRET)
     await outcome(shop, await to_thread(canvas.apply_async))
     assert "celery.app.trace" in {record.name for record in caplog.records}

@@ -1,6 +1,7 @@
 """A Celery task with `exactly_once`, without Django: kills, time limits, and Celery's own ways to end a task."""
 
 import importlib
+import signal
 import sys
 from asyncio import to_thread
 from contextlib import asynccontextmanager
@@ -52,6 +53,12 @@ async def working(variables, *options):
     async with ReceiverProcess("work", *options, variables=variables) as process:
         await process.logged(message("working"))
         yield process
+
+
+async def stop(worker):
+    """Let it acknowledge its results, because a replay leaves the others to the next worker."""
+    worker.send(signal.SIGTERM)
+    assert (await worker.ended())[0] == 0
 
 
 def journal(jobs, word):
@@ -171,13 +178,14 @@ async def test_retries_follow_celerys_count_and_countdown(jobs, variables, shop)
     def send(*arguments):
         return to_thread(jobs.flaky.apply_async, arguments, link_error=jobs.errback.s())
 
-    async with working(variables):
+    async with working(variables) as worker:
         patient, many = await send("patient", 2, 2, 1.5), await send("many", 12, 20)
         changing = await send("changing", 0, 2)
         await at_rest(shop)
         await eventually(lambda: ran("status", variables=variables), lambda ended: ended[0].code == 0)  # no alarm
         spent, expected = await send("spent", 9, 2), await send("expected", 0, 2)
         await at_rest(shop)
+        await stop(worker)
 
     assert [one.state for one in (patient, many, changing, spent, expected)] == ["SUCCESS"] * 3 + ["FAILURE"] * 2
     assert (repr(spent.result), "in flaky" in spent.traceback) == ("OSError('spent')", True)
@@ -248,8 +256,9 @@ async def test_a_replay_brings_back_the_rows_of_ignore_replace_and_chunks(jobs, 
     for then in ("ignore", "replace", "send"):
         await to_thread(jobs.pay.delay, then, then)
     await to_thread(jobs.record.chunks([(1,), (2,), (3,)], 2).apply_async)
-    async with working(variables):
+    async with working(variables) as worker:
         await at_rest(shop)
+        await stop(worker)
     rows = await said(shop)
     assert len(rows) == 8
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", "notes"):
@@ -261,7 +270,7 @@ async def test_a_replay_brings_back_the_rows_of_ignore_replace_and_chunks(jobs, 
         )
         await eventually(lambda: said(shop), lambda found: len(found) >= len(rows))
     assert (replay.code, await said(shop)) == (0, rows), replay
-    assert not await shop.sql("SELECT 1 FROM receiver_outbox WHERE state <> 'submitted'")
+    assert await shop.sql("SELECT handler, state, reason FROM receiver_outbox WHERE state <> 'submitted'") == []
 
 
 async def test_each_item_of_a_chunk_has_its_own_transaction(jobs, shop):

@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import signal
 import sys
 from asyncio import create_task, to_thread
 
@@ -202,10 +203,12 @@ async def test_a_replay_brings_back_the_rows_of_a_task_whose_revocation_came_too
 
     late, in_time = [await to_thread(jobs.credit.delay, name) for name in ("late", "in time")]
     await to_thread(in_time.revoke)
-    async with work(1):
+    async with work(1) as worker:
         await at_rest()
         await to_thread(late.revoke)
         await at_rest()
+        worker.send(signal.SIGTERM)  # a replay leaves a result that is not acknowledged to the next worker
+        await worker.ended()
     for table in ("receiver_inbox", "receiver_task_views", "receiver_receipts", "notes"):
         await shop.sql(f"DELETE FROM {table}")
     (replay,) = await ran("replay --missing", variables=variables | {"RECEIVER_HANDLER": f"{MODULE}:app"})
