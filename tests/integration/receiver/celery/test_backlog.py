@@ -75,7 +75,7 @@ async def test_a_chain_in_another_queue_overtakes_a_backlog(ledger, kind):
         await ledger.run(CHAIN[kind])
         before = len(await ledger.words())
         words = await ledger.until(lambda words: "second" in words or len(words) > before + 3 * UNDER_WAY)
-        assert "second" in words
+        assert "second" in words, words[before:]
         assert await ledger.count("orbit_tasks WHERE state = 'WAITING'")
     assert not await ledger.count("orbit_tasks WHERE attempt_count > 1")
 

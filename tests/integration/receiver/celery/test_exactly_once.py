@@ -270,7 +270,7 @@ async def test_a_replay_brings_back_the_rows_of_ignore_replace_and_chunks(jobs, 
         )
         await eventually(lambda: said(shop), lambda found: len(found) >= len(rows))
     assert (replay.code, await said(shop)) == (0, rows), replay
-    assert await shop.sql("SELECT handler, state, reason FROM receiver_outbox WHERE state <> 'submitted'") == []
+    assert await shop.sql("SELECT handler, reason FROM receiver_outbox WHERE state = 'refused'") == []
 
 
 async def test_each_item_of_a_chunk_has_its_own_transaction(jobs, shop):

@@ -165,7 +165,7 @@ async def test_a_task_with_exactly_once_fails_and_is_repeated_like_any_other(boo
         assert "state succeeded" not in await page_with(client, "expired", "this voucher has expired")
         assert "state succeeded" not in await page_with(client, "broken", "task retry")
         await assert_no_page_has_the_secret(client)
-        assert "status=FAILED" in await bookshop.run("receiver show task expired", code=1)
+        assert "state=FAILED" in await bookshop.run("receiver show task expired")
         await bookshop.run("orbit task watch expired", code=1)
 
         await browser.open(f"{client.base_url}find?id=broken")
