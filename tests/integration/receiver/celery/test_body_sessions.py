@@ -29,24 +29,6 @@ def session(site, monkeypatch):
     return scoped_session(sessionmaker(engine_of(site.shop.run_dsn)))
 
 
-@pytest.mark.parametrize(
-    "cleanup", [None, *(pytest.param(name, marks=pytest.mark.long) for name in ("remove", "rollback", "in the body"))]
-)
-async def test_a_body_that_leaves_unflushed_changes_commits_nothing(site, session, cleanup):
-    if cleanup in {"remove", "rollback"}:
-        signals.task_postrun.connect(lambda **_: getattr(session, cleanup)(), weak=False)
-
-    def leaves(tx=None):
-        session.add(Note(said="lost"))
-        tx.session.add(Note(said="half of the work"))
-        if cleanup == "in the body":
-            session.remove()
-
-    with pytest.raises(Exception, match=f"unwritten changes at {__file__}"):
-        await site.value(site.task(leaves, exactly_once=True).s())
-    assert await site.shop.notes() == []
-
-
 async def test_a_body_can_discard_its_changes(site, session):
     def discards(tx=None):
         session.add(Note(said="discarded"))
@@ -54,18 +36,6 @@ async def test_a_body_can_discard_its_changes(site, session):
         tx.session.add(Note(said="kept"))
 
     await site.value(site.task(discards, exactly_once=True).s())
-    assert await site.shop.notes() == [(None, "kept")]
-
-
-@pytest.mark.long
-async def test_unflushed_changes_can_be_accepted(site, session, monkeypatch):
-    monkeypatch.setenv("RECEIVER_ACCEPT_OUTSIDE_WRITES", "1")
-
-    def leaves(tx=None):
-        session.add(Note(said="lost"))
-        tx.session.add(Note(said="kept"))
-
-    await site.value(site.task(leaves, exactly_once=True).s())
     assert await site.shop.notes() == [(None, "kept")]
 
 
@@ -106,3 +76,21 @@ async def test_a_body_lets_its_own_session_join(make_site, eager):
     task = site.task(write, exactly_once=True)
     await (to_thread(lambda: task.delay().get()) if eager else site.value(task.s()))
     assert await site.shop.notes() == [(None, "COMMITTED"), (None, "FLUSHED")]
+
+
+async def test_a_savepoint_of_a_joined_session_undoes_all_its_statements(site):
+    factory = sessionmaker(engine_of(site.shop.run_dsn))
+
+    def write(tx=None):
+        with tx.join(factory) as session:
+            session.add(Note(said="kept"))
+            savepoint = session.begin_nested()
+            for said in ("first", "second"):
+                session.add(Note(said=said))
+                session.flush()
+                session.execute(text("INSERT INTO notes (said) VALUES ('plain')"))
+            savepoint.rollback()
+            session.commit()
+
+    await site.value(site.task(write, exactly_once=True).s())
+    assert await site.shop.notes() == [(None, "kept")]

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 
 import pytest
 from celery import Celery, Task, chord
-from kombu import serialization
 from kombu.exceptions import ContentDisallowed
 
 from receiver.celery.messages import values
@@ -23,31 +22,13 @@ from receiver.testing import run_tasks
 PAIRS = {7: (1, 2)}
 RICH = [(Decimal("1.50"), datetime(2030, 1, 2, tzinfo=UTC), b"\xff"), {"tuple": [], "__type__": None}]
 BOTH = ["json", "pickle"]
-
-
-@pytest.fixture(autouse=True)
-def own_serializer():
-    """An application's own, which knows a class that JSON does not."""
-
-    def dumps(value):
-        return serialization.dumps(value, "json")[2]
-
-    def with_fractions(value):
-        if isinstance(value, list | tuple):
-            return [with_fractions(one) for one in value]
-        return f"fraction {value}" if isinstance(value, Fraction) else value
-
-    def from_fractions(value):
-        if isinstance(value, list):
-            return [from_fractions(one) for one in value]
-        return Fraction(value.split()[1]) if str(value).startswith("fraction ") else value
-
-    def loads(text):
-        return from_fractions(serialization.loads(text, "application/json", "utf-8"))
-
-    serialization.register("own", lambda value: dumps(with_fractions(value)), loads, "application/x-own")
-    yield
-    serialization.unregister("own")
+# How releases up to 0.14.0 have announced PAIRS. Such tasks can still be queued.
+END = {"state": "SUCCEEDED", "type": "application/json", "encoding": "utf-8", "value": "eyI3IjogWzEsIDJdfQ=="}
+PICKLED = {
+    "type": "application/x-python-serialize",
+    "encoding": "binary",
+    "value": b64encode(pickle.dumps(PAIRS)).decode(),
+}
 
 
 @pytest.fixture
@@ -101,14 +82,18 @@ def settings(task, result, accept, **more):
         (PAIRS, settings("json", "json", ["json"]), {"7": [1, 2]}),
         (PAIRS, settings("json", "pickle", ["json"], result_accept_content=["pickle"]), {"7": [1, 2]}),
         (RICH, settings("json", "json", ["json"]), [list(RICH[0]), RICH[1]]),
-        (Fraction(1, 3), settings("pickle", "json", BOTH, task_ignore_result=True), Fraction(1, 3)),
-        (Fraction(1, 3), settings("own", "json", ["own"], task_ignore_result=True), Fraction(1, 3)),
     ],
 )
 async def test_everybody_gets_the_value_as_without_the_option(observe, value, given, next_step):
     without, with_it = await observe(value, given)
     assert {f"on_success {value!r}", f"step {next_step!r}", f"link {next_step!r}"} <= set(without)
     assert with_it == without
+
+
+async def test_a_value_that_only_pickle_can_write_fails_the_task_because_no_receipt_can_have_it(observe):
+    without, with_it = await observe(Fraction(1, 3), settings("pickle", "pickle", BOTH))
+    assert "step Fraction(1, 3)" in without
+    assert with_it == ["backend <class 'RuntimeError'>"]
 
 
 @pytest.mark.filterwarnings("ignore:Exception raised outside body")
@@ -122,8 +107,14 @@ def conf(**given):
     return SimpleNamespace(**{"result_serializer": "json"} | given)
 
 
+def test_a_stored_end_keeps_its_types_without_pickle():
+    tagged = b64encode(b'["dict", 7, ["tuple", 1, 2]]').decode()
+    end = END | {"exact": {"type": "application/x-receiver-tagged-json", "encoding": "utf-8", "value": tagged}}
+    assert values.decode_return_value(end, conf(accept_content=["json"])) == PAIRS
+
+
 def test_a_worker_that_accepts_no_pickle_takes_the_other_form():
-    end = values.success_outcome(PAIRS, conf(accept_content=BOTH), ["json"], is_stored=True, is_passed_on=False)
+    end = END | {"exact": PICKLED}
     assert values.decode_return_value(end, conf(accept_content=BOTH)) == PAIRS
     assert values.decode_return_value(end, conf(accept_content=["json"])) == {"7": [1, 2]}
 
@@ -144,12 +135,9 @@ def test_a_replay_finds_the_digest_of_an_end_that_was_stored_without_exact():
         "properties": {"body_encoding": "utf-8", "delivery_info": {}},
         "queue": "celery",
     }
-    older = {"state": "SUCCEEDED", "type": "application/json", "encoding": "utf-8", "value": "eyI3IjogWzEsIDJdfQ=="}
-    end = values.success_outcome(PAIRS, conf(accept_content=BOTH), ["pickle"], is_stored=True, is_passed_on=True)
-    assert end.items() > older.items()
 
     def digest(end):
         ORIGIN.set(Origin("a reader", "an event"))
         return build_announcement(message, **end).options["labels"][DIGEST_LABEL]
 
-    assert Context().run(digest, end) == Context().run(digest, older)
+    assert Context().run(digest, END | {"exact": PICKLED}) == Context().run(digest, END)
