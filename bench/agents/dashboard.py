@@ -43,7 +43,7 @@ for _number, _name in enumerate(NAMES):
 
 
 def _credit(act: str, **_: Any) -> None:
-    """A KeyError gives the result up, and another exception lets it wait for a repair."""
+    """A KeyError is an expected failure, and another exception needs a person."""
     raise _ERRORS[act]("there is no such wallet")
 
 

@@ -84,7 +84,7 @@ def test_the_lists_of_tasks_need_neither_django_nor_celery():
         "import sys; sys.modules.update(django=None, celery=None, kombu=None, starlette=None)\n"
         "import receiver.tracking.commands.show, receiver.tracking.status, receiver.tracking.commands.tasks\n"
         "from receiver.core.retention.cleaner import load_cleaners; load_cleaners()\n"
-        "import receiver.exactly_once.giving_up, receiver.flows.survey\n"
+        "import receiver.flows.survey\n"
         "import receiver.dashboard.worker"
     )
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -61,6 +61,8 @@ async def test_no_task_and_no_result_is_lost_while_mysql_hangs_for_a_minute(own_
         await until(lambda: calls.read_text().count("ordinary") == len(GATES))
         await shop.commit(gated_jobs.once.statement("during"))
         await until(lambda: "once" in calls.read_text())
+        await shop.commit(gated_jobs.quick.statement("during"))
+        await until(lambda: "result" in calls.read_text())
 
         await asyncio.to_thread(own_mysql.control.pause)
         back = asyncio.get_running_loop().call_later(OUTAGE_S, own_mysql.control.resume)
@@ -80,8 +82,8 @@ async def test_no_task_and_no_result_is_lost_while_mysql_hangs_for_a_minute(own_
         )
         await eventually(lambda: shop.sql(renewed), lambda rows: not rows)
         (tmp_path / "after").touch()
-        wanted = sorted([("once", "during"), *((f"task-{number}", gate) for number, gate in enumerate(GATES))])
-        await eventually(shop.notes, lambda notes: notes == wanted, within_s=60)
+        wanted = [("once", "during"), ("result", "during"), *((f"task-{n}", gate) for n, gate in enumerate(GATES))]
+        await eventually(shop.notes, lambda notes: notes == sorted(wanted), within_s=60)
         deliveries = await eventually(
             lambda: shop.sql("SELECT state, attempts FROM orbit_deliveries"),
             lambda rows: {row["state"] for row in rows} == {"ACKED"},
@@ -89,5 +91,5 @@ async def test_no_task_and_no_result_is_lost_while_mysql_hangs_for_a_minute(own_
         )
         assert node_of(process.pid) == node
     assert calls.read_text().count("ordinary") == len(GATES)
-    assert calls.read_text().count("once") > 1, "its first transaction was to fail"
+    assert calls.read_text().count("result") > 1, "its first transaction was to fail"
     assert max(row["attempts"] for row in deliveries) <= 2

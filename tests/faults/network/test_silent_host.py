@@ -85,7 +85,7 @@ async def test_while_it_holds_the_row_of_the_subscription(shop, hosts):
     assert await longest_wait_of_new_tasks(shop) < LONGEST_WAIT_S
 
 
-async def test_while_a_body_holds_a_row_of_the_application(shop, hosts, tmp_path):
+async def test_while_a_result_function_holds_a_row_of_the_application(shop, hosts, tmp_path):
     def view():
         with application(shop) as connection:
             connection.cursor().execute(jobs.COUNT)
@@ -101,6 +101,6 @@ async def test_while_a_body_holds_a_row_of_the_application(shop, hosts, tmp_path
     _, waited_s = await asyncio.gather(asyncio.to_thread(view), longest_wait_of_new_tasks(shop, counts=True))
     assert waited_s < LONGEST_WAIT_S
 
-    # Its own task follows when the lease of its delivery has ended, and counts once.
+    # Its own result follows when the lease of its delivery has ended, and counts once.
     counts = 1 + 1 + 4  # it, the view, and every other new task
     await eventually(lambda: shop.sql("SELECT count FROM stock"), lambda rows: rows == [{"count": counts}], within_s=60)

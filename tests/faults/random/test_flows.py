@@ -53,7 +53,6 @@ DONE = Facts(
     celery_states={"a": "SUCCESS", "b": "SUCCESS"},
     named=set(),
     replayed=set(),
-    unannounced=set(),
     left_over=[],
 )
 HELD = replace(

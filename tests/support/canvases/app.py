@@ -16,8 +16,6 @@ from tests.support.celery_compared.notes import note
 app = Celery("canvases")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 
-# Without `throws`, an exception would wait for a fix instead of failing the task.
-_ONCE = {"exactly_once": True, "throws": (Exception,)}
 _LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC).isoformat()
 _SAVED_OF_REQUEST = ("id", "task", "root_id", "group", "group_index", "chord", "chain", "errbacks", "delivery_info")
 
@@ -61,12 +59,11 @@ def _task_signature(plan, canvas):
     return signature
 
 
-def record(canvas, name, args, task_id=None, *, may_repeat=False):
-    note(canvas, name=name, args=args, task_id=task_id, may_repeat=may_repeat)
+def record(canvas, name, args, task_id=None):
+    note(canvas, name=name, args=args, task_id=task_id)
 
 
 def _write_row(plan, canvas, args):
-    """The body of an `exactly_once` task can be rolled back and repeated, so only its rows show how often it counts."""
     if plan.has("once"):
         with connection.cursor() as cursor:
             row = json.dumps({"name": plan.name, "args": args})
@@ -75,7 +72,7 @@ def _write_row(plan, canvas, args):
 
 def _act(self, *args, plan, canvas):
     plan, request = msgspec.convert(plan, Plan), self.request
-    record(canvas, plan.name, args, request.id, may_repeat=plan.has("once"))
+    record(canvas, plan.name, args, request.id)
     if plan.has("retries") and not request.retries:
         raise self.retry(countdown=0)
     if plan.has("progress"):
@@ -102,7 +99,7 @@ def _act(self, *args, plan, canvas):
 
 def _handle_error(request, exc, traceback, *, plan, canvas):
     plan, args = msgspec.convert(plan, Plan), [request.id, type(exc).__name__]
-    record(canvas, plan.name, args, may_repeat=plan.has("once"))
+    record(canvas, plan.name, args)
     if plan.has("fails"):
         raise Declined(plan.name)
     _write_row(plan, canvas, args)
@@ -132,7 +129,7 @@ class Hooked(Task):
             self.AsyncResult(task_id).forget()
 
 
-for suffix, options in {"": {}, "_once": _ONCE}.items():
+for suffix, options in {"": {}, "_once": {"exactly_once": True}}.items():
     app.task(_act, name=f"task{suffix}", bind=True, **options)
     app.task(_act, name=f"hooked{suffix}", bind=True, base=Hooked, **options)
     app.task(_handle_error, name=f"inline{suffix}", **options)

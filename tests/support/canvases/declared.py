@@ -14,7 +14,6 @@ REVOKED_CHAIN = "a revoked step fails the chord of its chain"
 UNREACHED_STEP = "a failed step fails the chord of its chain, whatever follows it"
 UNSTORED_MEMBER = "a chord with nested groups needs no stored results"
 RESCUED_MEMBER = "a failed member that its hook marks as done counts as a success"
-NO_RETRY_STATE = "the retry of an exactly_once body stores no state"
 NO_OWN_STATE = "a member with ignore_result keeps no state of its own"
 SHARED_ID = "the runs of an inherited errback share an id"
 GROUP_ERROR = "a group as a callback fails with another exception"
@@ -57,26 +56,14 @@ def _differs_in_order(verdict, their, our):
     return has_tie and sorted(re.findall(r"\w+|\S", their.detail)) == sorted(re.findall(r"\w+|\S", our.detail))
 
 
-def _lacks_retry_state(verdict, their, our):
-    has_retrying_body = any(plan.has("once") and plan.has("retries") for plan in _sharing_id(verdict, their))
-    return has_retrying_body and their.kind == "state" and their.detail == "RETRY null" and our.detail == "PENDING null"
-
-
 def _lacks_own_state(verdict, their, our):
     """A task that the member's hook has sent also finds no state."""
     is_member = Fact("declared", NO_OWN_STATE, f"<{their.subject.removesuffix('.hook')}>") in verdict.theirs
     return is_member and our.detail in {"PENDING null", "[PENDING]"}
 
 
-def _sharing_id(verdict, fact):
-    """The task that a fact is about, and the tasks of its replacement."""
-    named = [plan for plan in verdict.plan.walk() if plan.name == fact.subject]
-    return named + [inner for plan in named for replacement in plan.becomes for inner in replacement.walk()]
-
-
 RULES = {
     SAME_POSITION: _differs_in_order,
     GROUP_ERROR: _differs_in_exception,
-    NO_RETRY_STATE: _lacks_retry_state,
     NO_OWN_STATE: _lacks_own_state,
 }

@@ -24,8 +24,7 @@ def facts_of(canvas, result, rows):
         text = json.dumps(value, default=lambda error: type(error).__name__)
         return _ID.sub(lambda match: f"<{labels.get(match[0], 'id')}>", text).replace('"', "")
 
-    facts = [Fact("call", call["name"], text_of(call["args"])) for call in calls if not call["may_repeat"]]
-    facts += {Fact("call", call["name"], text_of(call["args"])) for call in calls if call["may_repeat"]}
+    facts = [Fact("call", call["name"], text_of(call["args"])) for call in calls]
     facts += [Fact("row", row["name"], text_of(row["args"])) for row in rows]
     for task_id, label in labels.items():
         meta = app.backend.get_task_meta(task_id, cache=False)

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, nullcontext
 from importlib import import_module
 
-from tests.support.celery_compared import option, rows
+from tests.support.celery_compared import rows
 from tests.support.celery_compared.catalogue import SCENARIOS, WITH_ROUGH
 from tests.support.celery_compared.forked import running_fork_server
 from tests.support.celery_compared.listeners import sending
@@ -57,9 +57,7 @@ def play_all(names, queues):
 
 
 def observe(name, seen, written):
-    # With the option, the steps of a body differ by design, and an interrupted one has them several times.
-    left = {} if option.IS_ON else left_by(name)
-    return json.loads(without_ids(json.dumps(seen | left | {"rows": rows_of(name, written)}), name))
+    return json.loads(without_ids(json.dumps(seen | left_by(name) | {"rows": rows_of(name, written)}), name))
 
 
 def main():

@@ -74,11 +74,6 @@ class Systems:
             self._runs[system] = asyncio.create_task(self._recall_or_run(system))
         return await self._runs[system]
 
-    def log_lines(self, system):
-        """Return the lines of all logs of a system that has run."""
-        logs = self._folder.glob(f"{system}-*/*.log")
-        return [line for log in logs for line in log.read_text(errors="replace").splitlines()]
-
     async def _recall_or_run(self, system):
         if system != "redis":
             return await self._run_both_applications(system)

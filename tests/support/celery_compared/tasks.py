@@ -208,7 +208,6 @@ def retries(self, until, **how):
     return self.request.retries
 
 
-# With `exactly_once`, a third retry would wait for 16 s, which begin again whenever another scenario starts a worker.
 @task(bind=True, max_retries=2)
 def counts_down(self, left, word="first"):
     write(f"{left} {word}")

@@ -21,14 +21,6 @@ from tests.support.wire.events import QUEUE
 DRAIN_S = 10
 
 
-class _NoRetryRules:
-    async def release_for(self, deliveries, decision):
-        return None
-
-    async def finish(self):
-        pass
-
-
 class Process:
     def __init__(self, name, database, subscription, clock):
         self._name, self._history, self._subscription = name, database.history, subscription
@@ -55,9 +47,7 @@ class Process:
             clock=clock,
             jitter=self._history.random.random,
         )
-        self._handler = DeliveryHandler(
-            self._queue, Tally(), self._keep, retry_rules=_NoRetryRules, name=name, subscription_id="simulated"
-        )
+        self._handler = DeliveryHandler(self._queue, Tally(), self._keep, name=name, subscription_id="simulated")
         self._main = self._start(self._run())
 
     @property

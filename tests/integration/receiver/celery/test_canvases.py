@@ -20,7 +20,8 @@ SAME = {
     "links in a replacement": task("a").replaced_by(group(task("b").link(task("c")), task("d").link(task("e")))),
     "a link of a task and one of its replacement": task("a").replaced_by(task("b").link(task("c"))).link(task("d")),
     "on_success marks a failure": chord([task("a", "hook_fails").link(task("b")), task("c")], task("d")),
-    "a hook stores the only state of a body": task("a", "once", "unstored", "hook_stores"),
+    "a hook stores the only state with exactly_once": task("a", "once", "unstored", "hook_stores"),
+    "a retry with exactly_once stores its state": task("a", "once", "retries", "ignored"),
 }
 
 DECLARED = {
@@ -29,7 +30,6 @@ DECLARED = {
     declared.UNREACHED_STEP: chord([chain(task("a", "fails"), group(task("b"), task("c"))), task("d")], task("e")),
     declared.UNSTORED_MEMBER: chord([chain(task("a"), group(task("b", "unstored"), task("c"))), task("d")], task("e")),
     declared.RESCUED_MEMBER: chord([task("a", "fails", "unstored", "hook_succeeds"), task("b")], task("c")),
-    declared.NO_RETRY_STATE: task("a", "once", "retries", "ignored"),
     declared.NO_OWN_STATE: chord([task("a", "unstored", "progress"), task("b")], task("c")),
     declared.GROUP_ERROR: chord([task("a", "fails", "hook_stores"), task("b")], group(task("c"), task("d"))),
     declared.SHARED_ID: (

@@ -166,25 +166,9 @@ class Saying(str):
 
 # What `exactly_once` changes for the sender and in the rows. The manual has each.
 WITH_THE_OPTION = {
-    # A body is one transaction, and may not end its connection.
+    # The function runs in one transaction.
     "django_delay": {"atomic": True},
     "django_task_rolls_back": {"rows": []},
-    "django_connection_is_renewed": {"broken": ["raises NotAllowed"] * 3},
-    "task_sends_a_task_and_fails": {"broke": Saying("children[0]"), "rows": []},
-    # A result has no children.
-    "task_sends_a_task": {"children": []},
-    "group_from_a_task": {"broke": Saying("children[0]")},
-    # What is refused.
-    "retry_with_new_arguments": {"got": "raises MaxRetriesExceededError", "rows": ["2 first"]},
-    "huge_argument": {"got": "raises InvalidRequest"},
-    # A body is not acknowledged before it has committed.
-    "reject_and_requeue_without_acks_late": {"state": "SUCCESS"},
-    # If the body has shared its transaction, it is tried alone, and this task only rejects once.
-    "reject": {"got": ANY},
-}
-# Our backend stores the state with the body, which knows its children.
-WITH_THE_OPTION_AND_OUR_BACKEND = {
-    name: changes for name, changes in WITH_THE_OPTION.items() if name not in {"task_sends_a_task", "group_from_a_task"}
 }
 
 # These take long, mostly to start a worker of their own, and no result backend has a part in what they show.
@@ -309,18 +293,5 @@ async def test_both_systems_agree(systems, system, name):
 
 @pytest.mark.parametrize(("system", "name"), cases("separate_once", "separate_backend_once", "embedded_backend_once"))
 async def test_exactly_once_changes_nothing_else(systems, system, name):
-    """These tasks write through a connection of their own, so a body that is rolled back and repeated repeats a row."""
-    observed = [await systems.observed(one) for one in (reference_of(system), system)]
-    without, with_it = (one[name] | {"rows": sorted(set(one[name]["rows"]))} for one in observed)
-    expected = {what: without.get(what) for what in with_it}
-    changes = WITH_THE_OPTION_AND_OUR_BACKEND if "backend" in system else WITH_THE_OPTION
-    assert with_it == expected | changes.get(name, {})
-
-
-@pytest.mark.parametrize(("system", "name"), [("embedded_backend_once", "reject_and_requeue_twelve_times")])
-async def test_a_body_that_rejects_itself_waits_for_no_fix(systems, system, name):
-    """Only the log tells, because a result that waits for a fix is also repeated until it succeeds."""
-    assert (await systems.observed(system))[name]["got"] == "accepted"
-    about_it = [line for line in systems.log_lines(system) if "rejects_often" in line]
-    assert about_it
-    assert [line for line in about_it if "handler_failed" in line] == []
+    without, with_it = [steady(name, (await systems.observed(one))[name]) for one in (reference_of(system), system)]
+    assert with_it == without | WITH_THE_OPTION.get(name, {})

@@ -7,7 +7,8 @@ from receiver.tracking.summary import MAX_UNFINISHED_READ
 from tests.integration.receiver.core.commands.test_rows_examined import examined
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.celery_apps.failing_jobs import credit, debit, echo
+from tests.support.receiver.apps.failing_result_jobs import APP, book
+from tests.support.receiver.celery_apps.failing_jobs import echo
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
@@ -65,14 +66,15 @@ async def test_lost_tasks_are_found_in_a_backlog_without_asking_for_each(desk, a
 
 @pytest.mark.long
 async def test_results_that_were_given_up_do_not_hide_an_older_one_that_fails(desk):
-    async with desk.working():
-        await desk.send(body=credit.s("body"))
-        await desk.until(body="failed")
-        await desk.send(final=debit.s("final"))
-        await desk.until(final="failed")
+    async with desk.working(app=APP):
+        for key in ("body", "final"):
+            await desk.commit(book.statement(key, key=key))
+            await desk.until(**{key: "failed"})
+        await eventually(lambda: desk.task("final"), lambda one: one.facts.refusal is not None)
+        await desk.press((await desk.open("task?id=final")).link("Cancel"))
         # Until Orbit has learnt of the discard too, that is a problem of its own.
         await eventually(lambda: desk.task("final"), lambda one: one.facts.run.delivery.state == "DISCARDED")
     others = {"delivery_id": "LPAD(n, 32, 'f')", "task_id": "LPAD(n, 32, 'e')"}
     await copy_row(desk, "receiver_quarantine", "discarded_at IS NOT NULL", range(250), **others)
     first = await desk.open("./")
-    assert (first.title, bool(first.link("Retry shop.credit"))) == ("1 task needs a person", True)
+    assert (first.title, bool(first.link("Retry shop.book"))) == ("1 task needs a person", True)

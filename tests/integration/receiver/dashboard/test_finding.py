@@ -10,7 +10,8 @@ from celery import chord
 from receiver.cli.commands.status import collect_status
 from tests.support.processes.forked import python
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.celery_apps.failing_jobs import celery, charge, echo, mail, send_order, unlock
+from tests.support.receiver.apps.failing_result_jobs import APP, knock
+from tests.support.receiver.celery_apps.failing_jobs import celery, charge, echo, mail, send_order
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
@@ -81,8 +82,8 @@ async def test_lists_and_the_log_have_the_applications_name_of_a_task(desk):
 
 
 async def test_an_applications_own_key_missing_gets_no_advice_about_encryption(desk):
-    await desk.send(door=unlock.s("front"))
-    async with desk.working():
+    await desk.send(door=knock.s("front"))
+    async with desk.working(app=APP):
         found = await eventually(lambda: collect_status(desk.settings, None), lambda found: found["failing_by_cause"])
         for text in (str(found["problems"]), (await desk.open("./")).text):
             assert ("KeyMissing" in text, "RECEIVER_ENCRYPTION_KEYS" in text) == (True, False)

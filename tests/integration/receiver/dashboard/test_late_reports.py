@@ -28,7 +28,7 @@ CELERY_APP = "tests.support.receiver.celery_apps.failing_jobs:celery"
         (Outcome.UNKNOWN, lambda _: "secret value", False),
         (Outcome.SUCCEEDED, lambda task_id: marker.build(task_id, "body"), False),
     ],
-    ids=["success", "unknown", "exactly_once"],
+    ids=["success", "unknown", "hand-back"],
 )
 async def test_a_late_success_is_shown(desk, node, api, outcome, build_result, is_done):
     async with Floor.open(node.base_url, api) as queue:

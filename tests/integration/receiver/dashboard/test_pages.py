@@ -13,6 +13,7 @@ from receiver.dashboard import decisions
 from receiver.tracking.state import DisplayState, Location
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
+from tests.support.receiver.apps.failing_result_jobs import APP, book
 from tests.support.receiver.celery_apps.failing_jobs import (
     charge,
     credit,
@@ -39,16 +40,16 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
     await desk.send(
         chord(members, echo.s().set(task_id="callback")),
         review=ship.s(7),
-        body=credit.s("body"),
         final=debit.s("final"),
         later=echo.s(2).set(countdown=3600),
         letter=mail.s("ann"),
     )
     await desk.commit(step.statement("broken", key="a"), step.statement("held", key="b", after=["a"]))
+    await desk.commit(book.statement("body", key="body"))
     before = ["a", "b", "body", "callback", "final", "good", "later", "letter", "member", "review"]
     assert sorted(await desk.listed()) == before, "all are in the outbox"
 
-    async with desk.working("-Q", "celery,default"):
+    async with desk.working("-Q", "celery,default", app=APP):
         await desk.until(member="failed", review="needs_review", body="failed", final="failed", a="needs_review")
         await eventually(lambda: desk.listed(cause="held"), lambda ids: sorted(ids) == ["b", "callback"])
         await eventually(lambda: desk.listed(state=DisplayState.SUCCEEDED), lambda ids: sorted(ids) == ["good"])
@@ -92,7 +93,7 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert "LookupError: no wallet body" in (await desk.open("task?id=body")).text
 
         # Asked before the repair, because this body is also tried again by itself.
-        question = await desk.open(first.link("Retry shop.credit"))
+        question = await desk.open(first.link("Retry shop.book"))
         desk.broken.unlink()
         assert (await desk.open(question.action, question.form)).status == 200
         question = await desk.open(first.link("Retry shop.ship"))
@@ -107,7 +108,8 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
             await desk.press((await desk.open(f"task?id={flow}")).link("Retry"))
         await desk.until(**dict.fromkeys(("review", "body", "final", "member", "callback", "a", "b"), "succeeded"))
         assert "Resolved as succeeded it has left the house alice" in (await desk.open("task?id=review")).text
-        assert re.search("Sent .* Rolled back.* Committed", (await desk.open("task?id=shop.credit[body]")).text)
+        assert re.search("Sent .* Rolled back.* Committed", (await desk.open("task?id=body")).text)
+        assert "Retried alice" in (await desk.open("task?id=shop.debit[final]")).text
         assert "Retried alice" in (await desk.open("task?id=member")).text
         assert (await desk.notes(), sorted(await desk.listed())) == (["body", "final"], before)
         assert (await desk.open("./")).title == "No worker serves the queue mail"
@@ -161,13 +163,14 @@ async def test_a_flood_is_paused_and_cancelled_step_by_step(desk, monkeypatch):
 
 @pytest.mark.long
 async def test_a_task_that_is_cancelled_in_the_outbox_or_after_its_body_has_failed_has_no_effect(desk):
-    await desk.send(unsent=credit.s("unsent"), body=credit.s("body"))
+    await desk.send(unsent=credit.s("unsent"))
+    await desk.commit(book.statement("body", key="body"))
     await desk.commit(step.statement("x", key="a", delay_s=3600), step.statement("y", key="b", after=["a"]))
     await desk.commit(step.statement("z", key="c", after=["a"]))
     for text in ("unsent", "b"):
         await desk.press((await desk.open(f"task?id={text}")).link("Cancel…"))
     await desk.press((await desk.open("task?id=c")).link("Start"))
-    async with desk.working():
+    async with desk.working(app=APP):
         await desk.until(unsent="cancelled", b="cancelled", c="succeeded", body="failed", a="scheduled")
         await desk.press((await desk.open("task?id=body")).link("Cancel"))
         await desk.until(body="cancelled")

@@ -14,6 +14,7 @@ from tests.integration.receiver.core.commands.test_rows_examined import examined
 from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
+from tests.support.receiver.apps.failing_result_jobs import APP, knock
 from tests.support.receiver.celery_apps.failing_jobs import charge, credit, echo, hand_over, mail, shrug, step
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
@@ -167,15 +168,15 @@ async def test_a_chord_that_is_still_being_sent_is_only_a_warning(desk):
 
 @pytest.mark.long
 async def test_members_that_wait_for_a_queue_or_for_their_commit_are_live(desk):
-    async with desk.working():
+    async with desk.working(app=APP):
         await desk.press("queue?name=mail&do=pause")
         await desk.send(
             chord([mail.s("ann") | echo.s()], echo.s()),
             chord([mail.s("x" * 400_000) | echo.s()], echo.s()),
             chord([mail.s("bo").set(serializer="pickle") | echo.s()], echo.s()),
-            chord([credit.s("ann").set(task_id="body") | echo.s()], echo.s()),
+            chord([knock.s("front").set(task_id="unstored") | echo.s()], echo.s()),
         )
-        await desk.until(body="failed")
+        await desk.until(unstored="failed")
         await until_sent(desk)
         assert await check(desk) == StallReport()
 

@@ -134,7 +134,6 @@ async def test_with_debug_the_log_has_tracebacks_and_other_commands_find_the_app
     with pytest.raises(AssertionError, match="refused=1"):
         await manage("receiver", "replay", "--all", settings, variables=variables)
     await named_rows(dsn, "RENAME TABLE away TO shop_thing")
-    await manage("receiver", "quarantine", "resubmit", "--all", settings, variables=variables)
     assert "applied" in await manage("receiver", "quarantine", "retry", "--all", settings, variables=variables)
     assert await named_rows(dsn, "SELECT name FROM shop_thing") == [{"name": "NEEDS_REVIEW"}]
     for table in ("receiver_inbox", "receiver_task_views", "shop_thing"):

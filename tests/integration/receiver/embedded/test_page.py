@@ -7,7 +7,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 from asyncio import gather, to_thread
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
@@ -25,6 +24,8 @@ from tests.support.page_login import AUTH
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps import jobs
+from tests.support.receiver.apps.failing_result_jobs import APP as FAILING_APP
+from tests.support.receiver.apps.failing_result_jobs import book
 from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.embedded import APP, node_of
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
@@ -207,12 +208,15 @@ async def test_each_worker_has_all_metrics_and_no_rule_adds_up_the_shared_ones(e
 
 
 async def test_a_result_that_waits_for_its_own_retry_is_no_failure(embedded, tmp_path):
-    app = "tests.support.receiver.celery_apps.exactly_once_jobs:app"
-    send = f"from {app.partition(':')[0]} import flaky; flaky.delay('patient', 2, 2, 3600)"
-    variables = embedded.variables | {"CELERY_ONCE": str(tmp_path)}
-    await to_thread(subprocess.run, [sys.executable, "-c", send], env=os.environ | variables, check=True)
-    async with embedded.working("--page", ANY_PORT, app=app, **variables) as worker, visitor(worker) as client:
-        await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_deliveries WHERE cause = 'retry'"))
+    (broken := tmp_path / "broken").touch()
+    variables = embedded.variables | {"BROKEN": str(broken)}
+    await embedded.commit(book.statement("patient", key="patient"))
+    async with embedded.working(app=FAILING_APP, **variables):
+        await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_deliveries WHERE cause IS NOT NULL"))
+    # This is how releases up to 0.14.0 have left a hand-back that had asked for a retry.
+    await embedded.sql("DELETE FROM receiver_quarantine")
+    await embedded.sql("UPDATE orbit_deliveries SET cause = 'retry', available_at = available_at + INTERVAL 1 HOUR")
+    async with embedded.working("--page", ANY_PORT, app=FAILING_APP, **variables) as worker, visitor(worker) as client:
         (task,) = await embedded.sql("SELECT task_id FROM orbit_tasks")
         page = (await client.get(f"/find?id={task['task_id']}")).text
         (shown,) = await ran(f"show task {task['task_id']}", variables=variables)

@@ -95,11 +95,10 @@ async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load)
             stop = asyncio.Event()
             sending = asyncio.create_task(load.until(stop))
             try:
-                await counts_when(embedded, lambda found: "receiver_quarantine" in found, text=ARGUMENT)
+                await counts_when(embedded, lambda found: "receiver_bodies" in found, text=ARGUMENT)
                 await one.logged(message("old tasks removed"), count=2)
                 one.send(signal.SIGTERM)
-                # A body that gives up is a refused event for a moment, until it is discarded.
-                checks = ("verify --platform --ignore event_refused", "replay --missing")
+                checks = ("verify --platform", "replay --missing")
                 answers = await ran(*checks, variables=embedded.variables | variables)
             finally:
                 stop.set()

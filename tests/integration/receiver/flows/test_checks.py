@@ -7,7 +7,6 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from orbit.protocol.json.values import new_id
-from receiver.app import exactly_once
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.inbox.queue import InboxQueue
@@ -17,10 +16,10 @@ from receiver.core.quarantine.retry import retry_in_queue
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.repair.discards import discard_events
 from receiver.core.settings import DEFAULT_NAME
-from receiver.exactly_once import resubmission
 from receiver.testing import make_event, run_tasks, submitted
 from receiver.testing.results import QUEUE_ID
 from tests.support.receiver.fixtures.joins import HELD, RELEASED, WAITS, app, flows, step, task  # noqa: F401
+from tests.support.wire.hand_backs import hand_back
 
 pytestmark = [pytest.mark.older_mysql, pytest.mark.oceanbase]
 
@@ -161,11 +160,11 @@ async def test_a_discarded_result_is_an_end_without_success_until_it_is_stored(f
 
 
 async def resubmit(flows, **members):
-    """Store the result of `a`, which waits for a body that its task has lost."""
+    """Store a result of `a` with which an earlier release has handed it back."""
     task_id = await flows.submit("a")
-    result = exactly_once.hand_back(task_id, "v1 v1", "value")
+    result = hand_back(task_id, "v1 v1", "value")
     event = make_event(result, task_id=task_id, key="a", handler=step.name, **members)
-    await flows.store(event, handler=resubmission.make_handler(app))
+    await flows.store(event, handler=app)
     await flows.check()
 
 

@@ -4,11 +4,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from receiver.core.records.access import pyformat_sql
 from receiver.core.records.outbox import rows
 from receiver.core.records.outbox.states import RowState
-from receiver.exactly_once.notice import notice_insert_statement
 from receiver.outbox.records import claims
 from receiver.outbox.records.claims import SendResult
+from receiver.outbox.records.inserts import insert_for
 from receiver.outbox.request import build_row
 
 YEAR = timedelta(days=365)
@@ -18,7 +19,7 @@ YEAR = timedelta(days=365)
 def commit(request, application, receiver):
     async def as_text(key, **options):
         row = build_row("charge", {}, key, options)
-        await receiver.lane().run(lambda tx: tx.execute(notice_insert_statement(row), row), budget_s=30)
+        await receiver.lane().run(lambda tx: tx.execute(pyformat_sql(insert_for(row)), row), budget_s=30)
 
     return as_text if request.param == "text" else application.commit
 

@@ -167,17 +167,16 @@ async def test_a_task_goes_by_http_unless_the_own_worker_has_submitted_it(applic
 
 def app_with(what):
     app = App()
-    task = app.task("charge", exactly_once=what == "body")((lambda tx, cents: 0) if what == "body" else lambda cents: 0)
+    task = app.task("charge")(lambda cents: 0)
     if what == "function":
         task.on_failure(lambda tx, event: None)
     return app, task
 
 
 @pytest.mark.usefixtures("endless_group")
-@pytest.mark.parametrize("what", ["function", "body"])
-async def test_the_mark_of_a_task_with_a_function_or_a_body_waits_for_no_group(application, gate, what):
-    """Otherwise, `task.result` would say PENDING to somebody who sees their rows."""
-    async with leading(application, gate, app_with(what)[0]):
+async def test_the_mark_of_a_task_with_a_function_waits_for_no_group(application, gate):
+    """Otherwise, `task.result` would say PENDING to somebody who sees its rows."""
+    async with leading(application, gate, app_with("function")[0]):
         await application.commit("second")
         await application.until(second="submitted")
 

@@ -16,8 +16,6 @@ from tests.support.chaos.flows.plans import Chain, Chord, Kind, Quirk, flow_of, 
 
 URL_VARIABLE = "CHAOS_DATABASE_URL"
 """The database, without a proxy."""
-REPLAY_VARIABLE = "CHAOS_REPLAY"
-"""Is set for a replay. A body cannot retry there, so the cause of its retry must be over by then."""
 _CALLS = "(id CHAR(32) PRIMARY KEY, step VARCHAR(32) NOT NULL, given JSON, seen JSON, KEY (step))"
 TABLES = (
     "CREATE TABLE placed (step VARCHAR(32) PRIMARY KEY)",
@@ -76,7 +74,7 @@ def _work(name, given=()):
             time.sleep(1.0)
         case Quirk.CRASHES if os.getpid() != _WORKER and len(_sql("SELECT 1 FROM calls WHERE step = :s", s=name)) == 1:
             os._exit(1)
-        case Quirk.FAILS if not _sql("SELECT 1 FROM repaired WHERE step = :step", step=name):
+        case Quirk.FAILS if not _is_repaired(name):
             raise Broken(name)
         case Quirk.IS_DOOMED:
             raise Broken(name)
@@ -86,10 +84,28 @@ def _work(name, given=()):
 def _body(tx, name, given=()):
     """Be a step with `exactly_once`. Raises Broken."""
     tx.execute(_CALL.format("bodies"), _call_of(name, given, tx.fetch(_SEEN, {"steps": f"{flow_of(name).name}.%"})))
-    if step_of(name).quirk is Quirk.IS_DOOMED:
-        raise Broken(name)
     _succeeded(tx, name, name)
+    match step_of(name).quirk:
+        case Quirk.IS_SLOW:
+            time.sleep(1.0)
+        case Quirk.CRASHES if os.getpid() != _WORKER and _repairs_itself(name):
+            os._exit(1)
+        case Quirk.FAILS if not _is_repaired(name):
+            raise Broken(name)
+        case Quirk.IS_DOOMED:
+            raise Broken(name)
     return name
+
+
+def _is_repaired(name):
+    return bool(_sql("SELECT 1 FROM repaired WHERE step = :step", step=name))
+
+
+def _repairs_itself(name):
+    """Return True for a step's first call. A rollback does not take that back."""
+    is_first = not _is_repaired(name)
+    _sql("INSERT IGNORE INTO repaired VALUES (:step)", step=name)
+    return is_first
 
 
 def _succeeded(tx, name, value):
@@ -101,7 +117,7 @@ def _succeeded(tx, name, value):
 
 
 def _retry_once(task, name):
-    if step_of(name).quirk is Quirk.RETRIES and not task.request.retries and REPLAY_VARIABLE not in os.environ:
+    if step_of(name).quirk is Quirk.RETRIES and not task.request.retries:
         raise task.retry(countdown=0)
 
 
@@ -142,7 +158,12 @@ def _graph_step(name: str, context) -> str:
 
 
 def _graph_body(tx, name: str) -> None:
-    _body(tx, name)
+    if step_of(name).quirk is Quirk.RETRIES and _repairs_itself(name):
+        raise WorkerFailure("NOT_YET", retryable=True)
+    try:
+        _body(tx, name)
+    except Broken:
+        raise WorkerFailure("BROKEN") from None
 
 
 _GRAPH_TASKS = {
@@ -160,6 +181,7 @@ def _graph_step_succeeded(tx, event, value):
 
 @_GRAPH_TASKS[Kind.PLAIN].on_failure
 @_GRAPH_TASKS[Kind.REPEATABLE].on_failure
+@_GRAPH_TASKS[Kind.EXACTLY_ONCE].on_failure
 def _graph_step_failed(tx, event):
     tx.execute(_END, {"step": event.key, "value": None})
 

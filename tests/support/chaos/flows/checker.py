@@ -47,8 +47,6 @@ class Facts:
     """The flows that `receiver status` names."""
     replayed: set[str]
     """The steps whose ends a restore has taken back, while Orbit has kept them."""
-    unannounced: set[str]
-    """The steps whose announcements a restore has taken back before Orbit had them."""
     left_over: list[str]
     """The product's own tasks that have not succeeded."""
 
@@ -96,8 +94,6 @@ def _of_end(facts: Facts, flow: Flow, step: Step) -> Iterator[tuple[str, str]]:
         elif step.is_callback and flow.name not in facts.named and _waits_for_doomed(facts, flow, step):
             yield "status_names_what_is_held", "waits for a step that has failed"
     in_orbit = any(task.state == "SUCCEEDED" and not task.continued for task in tasks)
-    if step.kind is Kind.EXACTLY_ONCE and step.quirk is Quirk.IS_DOOMED:
-        in_orbit = False  # Orbit calls it a success before its body runs
     if has_succeeded != in_orbit:
         yield "tables_agree_with_orbit", f"has {len(facts.values.get(step.name, []))} rows, and the tasks {tasks}"
     if tasks and not in_orbit and step.quirk is not Quirk.IS_DOOMED and is_sent:
@@ -105,8 +101,6 @@ def _of_end(facts: Facts, flow: Flow, step: Step) -> Iterator[tuple[str, str]]:
     if flow.canvas is not None:
         # Celery also fails the steps that follow a failure, although they have never run.
         fitting = {"SUCCESS"} if in_orbit else {"FAILURE"} if tasks else {"PENDING", "FAILURE"}
-        if step.kind is Kind.EXACTLY_ONCE and step.quirk is Quirk.IS_DOOMED and step.name in facts.unannounced:
-            fitting.add("PENDING")  # a limit in docs/replay.md: Orbit has discarded the result, so no replay sees it
         if (state := facts.celery_states[step.name]) not in fitting:
             yield "celery_agrees_with_orbit", f"is {state}, and has the tasks {tasks}"
 

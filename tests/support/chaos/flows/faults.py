@@ -9,11 +9,9 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
-from receiver.celery.messages.conversion import ANNOUNCE_HANDLER
 from tests.support.chaos import faults
 from tests.support.chaos.embedded import faults as embedded
 from tests.support.chaos.embedded.world import SIDE
-from tests.support.chaos.flows.app import REPLAY_VARIABLE
 from tests.support.database.admin import sql
 from tests.support.database.dump import dump, restore
 from tests.support.receiver.fixtures.commands import ran
@@ -27,9 +25,6 @@ EVERY_S: Final = 3.0
 RESTORE: Final = "restore a backup"
 _LOST_ENDS: Final = 40
 """A restore takes back at least so many."""
-_UNANNOUNCED: Final = (
-    f"SELECT request->>'$.labels.id' FROM receiver_outbox WHERE state = 'waiting' AND handler = '{ANNOUNCE_HANDLER}'"
-)
 
 
 async def restore_backup(world: FlowsWorld, _: Planned) -> None:
@@ -54,13 +49,12 @@ async def restore_backup(world: FlowsWorld, _: Planned) -> None:
             await asyncio.sleep(0.2)
         if world.separate:
             del backup["calls"], backup["repaired"]  # Orbit remembers these, and runs no task again
-            world.unannounced |= {step for (step,) in await sql(dsn, _UNANNOUNCED)}
         replaced = await asyncio.to_thread(restore, dsn, backup)
         lost = set(replaced["ends"]) - set(await sql(dsn, "SELECT * FROM ends"))
         assert len(lost) >= _LOST_ENDS, "the restore has not taken back the ends"
         world.ends_taken_back |= {step for _, step, _ in lost}
         if world.separate:
-            replayed = await ran.one("replay", "--missing", variables=world.variables | {REPLAY_VARIABLE: "1"})
+            replayed = await ran.one("replay", "--missing", variables=world.variables)
             assert replayed.code == 0, replayed
 
 

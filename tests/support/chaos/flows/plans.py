@@ -154,14 +154,11 @@ class _Planner:
     def _waiting_step(self, sent_by: str | None = None) -> None:
         earlier = list(self._flow.steps)
         needs = tuple(self.dice.sample(earlier, self.dice.randint(0, min(3, len(earlier)))))
-        self._step(needs=needs, is_callback=bool(needs), any_end=self.dice.random() < 0.25, sent_by=sent_by, graph=True)
+        self._step(needs=needs, is_callback=bool(needs), any_end=self.dice.random() < 0.25, sent_by=sent_by)
 
-    def _step(self, *, graph: bool = False, **more: object) -> Step:
+    def _step(self, *, **more: object) -> Step:
         kind = self.dice.choice(list(Kind))
         (quirk,) = self.dice.choices(list(_QUIRKS), list(_QUIRKS.values()))
-        # A body holds a transaction, and nobody can retry its task. Only with Celery can it retry, or fail for good.
-        if kind is Kind.EXACTLY_ONCE and (graph or quirk not in {Quirk.RETRIES, Quirk.IS_DOOMED}):
-            quirk = Quirk.NONE
         step = Step(name=f"{self._flow.name}.{len(self._flow.steps)}", kind=kind, quirk=quirk, **more)
         self._flow.steps[step.name] = step
         return step

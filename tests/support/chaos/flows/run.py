@@ -246,7 +246,6 @@ async def _facts(run: FlowsRun, world: FlowsWorld) -> Facts:
         celery_states=await asyncio.to_thread(lambda: {name: app.celery.AsyncResult(name).state for name in ids}),
         named=named,
         replayed=world.ends_taken_back if world.separate else set(),
-        unannounced=world.unannounced,
         left_over=left_over,
     )
 

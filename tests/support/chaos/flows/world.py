@@ -32,8 +32,6 @@ class FlowsWorld(EmbeddedWorld):
         """Each is held while that party acts, so that a restore can stop it."""
         self.ends_taken_back: set[str] = set()
         """The steps whose ends a restore has removed."""
-        self.unannounced: set[str] = set()
-        """The steps whose announcements were still in the outbox when a restore replaced it."""
 
     async def _open(self) -> None:
         await self._create_database(app.TABLES)

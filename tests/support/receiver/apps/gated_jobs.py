@@ -36,3 +36,14 @@ def note(tx, event, gate):
 def once(tx, gate: str) -> None:
     tx.execute(_NOTE, {"key": "once", "said": gate})
     _pass(gate, "once")
+
+
+@app.task("quick")
+def quick(gate: str) -> str:
+    return gate
+
+
+@quick.on_success
+def note_slowly(tx, event, gate):
+    tx.execute(_NOTE, {"key": "result", "said": gate})
+    _pass(gate, "result")

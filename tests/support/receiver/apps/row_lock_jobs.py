@@ -1,4 +1,4 @@
-"""An App whose `exactly_once` tasks update one row. One records its delay, and one holds the row's lock."""
+"""An App whose result functions update one row. One records its delay, and one holds the row's lock."""
 
 import os
 import time
@@ -17,16 +17,26 @@ COUNT = "UPDATE stock SET count = count + 1 WHERE id = 1"
 app = App()
 
 
-@app.task("timed", exactly_once=True)
-def timed(tx, order: dict) -> None:
+@app.task("timed", idempotent=True, max_attempts=10)
+def timed(order: dict) -> dict:
+    return order
+
+
+@timed.on_success
+def note_delay(tx, event, order):
     if order["counts"]:
         tx.execute(COUNT)
     waited = {"number": order["number"], "seconds": time.time() - order["sent_at"]}
     tx.execute("INSERT INTO waits VALUES (:number, :seconds)", waited)
 
 
-@app.task("holding", exactly_once=True)
-def holding(tx) -> None:
+@app.task("holding", idempotent=True, max_attempts=10)
+def holding() -> None:
+    pass
+
+
+@holding.on_success
+def hold(tx, event, _):
     """Lock the row, leave a file that is named after this process, and wait for the file `open`."""
     folder = Path(os.environ[FOLDER_VARIABLE])
     tx.execute(COUNT)

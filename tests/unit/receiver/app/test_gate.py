@@ -7,8 +7,8 @@ import pytest
 from orbit.protocol.limits import Limits
 from orbit.sdk.usercode.results import text_of
 from receiver import App
-from receiver.app import exactly_once
 from receiver.app.gate import gate_of
+from tests.support.wire.hand_backs import hand_back
 
 TASK_ID = "7" * 32
 
@@ -28,7 +28,7 @@ def may_wait(app, result=None):
 def function(tx, event): ...
 
 
-@pytest.mark.parametrize("result", [None, {"n": 1}, exactly_once.hand_back("8" * 32, "v1 v1", "of another task")])
+@pytest.mark.parametrize("result", [None, {"n": 1}, hand_back("8" * 32, "v1 v1", "of another task")])
 def test_a_result_that_is_only_stored_may_wait(app, result):
     assert may_wait(app, result)
 
@@ -43,8 +43,8 @@ def test_a_result_is_urgent_if_a_function_gets_it(app, name, state, is_urgent):
     assert may_wait(app) != is_urgent
 
 
-def test_a_payload_that_is_handed_back_is_urgent_because_its_body_has_not_run(app):
-    assert not may_wait(app, exactly_once.hand_back(TASK_ID, "v1 v1", {"end": {}}))
+def test_a_payload_that_is_handed_back_is_urgent_because_its_task_has_not_run(app):
+    assert not may_wait(app, hand_back(TASK_ID, "v1 v1", {"end": {}}))
 
 
 def test_every_result_is_urgent_while_a_task_waits_for_others(app):

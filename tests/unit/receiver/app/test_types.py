@@ -393,15 +393,6 @@ def test_unset_fields_arrive_unset_and_with_the_senders_values(kind, value):
     assert (arrived, set_fields(arrived)) == (value, set_fields(value))
 
 
-def test_unset_fields_stay_unset_when_exactly_once_hands_the_payload_back():
-    def update(patch: Patch): ...
-
-    task = App().task("update", exactly_once=True)(update)
-    payload = request(task, Patch(name="a")).payload
-    handed_back = asyncio.run(task.handler.function(task.handler.read(bytes(payload)), CONTEXT))
-    assert echo(Patch).handler.read(bytes(handed_back["payload"])).model_fields_set == {"name"}
-
-
 def test_unset_fields_of_a_schedules_payload_stay_unset():
     task = echo(Patch, every_s=60, payload=Patch(name="a"))
     assert task.handler.read(payload_of(task.schedule["payload"])).model_fields_set == {"name"}

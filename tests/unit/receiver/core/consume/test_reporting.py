@@ -94,19 +94,6 @@ async def test_an_unreadable_event_in_its_last_attempt_is_counted():
     assert rig.tally.last_attempts == 1
 
 
-async def test_a_functions_own_rules_decide_about_its_retry():
-    class Rules:
-        async def release_for(self, _deliveries, _decision):
-            return countdown
-
-        async def finish(self):
-            finished.append(True)
-
-    rig, countdown, finished = Failing(KeyError()), RetryLater(60), []
-    rig.handler._retry_rules = Rules
-    assert (await rig.handle(), finished, rig.kept) == ((countdown, []), [True], [])
-
-
 @pytest.mark.parametrize(
     ("answer", "error", "facts"),
     [

@@ -108,13 +108,6 @@ def test_failures_and_delays_during_a_restore_do_not_ask_for_a_restart() -> None
             assert found.command == "receiver replay --missing"
 
 
-def test_a_plain_handler_gets_no_advice_on_exactly_once() -> None:
-    slow = failing("handler_failed: TimeoutError")
-    for checks, backlog in ((FINE, slow), (FINE | {"handler": "your handler fails"}, IDLE)):
-        assert "exactly_once" in find_problems(checks, None, backlog, ID)[0].advice
-        assert "exactly_once" not in find_problems(checks, None, backlog, ID, has_plain_handler=True)[0].advice
-
-
 def test_results_that_are_sent_in_vain_are_one_problem_unless_others_are_stored() -> None:
     in_vain = IDLE._replace(is_sent_in_vain=True)
     (found,) = find_problems({}, None, in_vain._replace(again=[ID], overdue_s=1000.0), ID)

@@ -7,6 +7,7 @@ from receiver.core.handler.hand_backs import CELERY_ENCRYPTED
 from receiver.core.quarantine.failure import describe_failure, stack_text
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
+from tests.support.wire.hand_backs import hand_back
 
 
 def raised(error, cause=None):
@@ -53,7 +54,6 @@ def test_texts_are_bounded_and_printable(make):
 @pytest.mark.parametrize("kind", ["value", "arguments", "celery"])
 def test_an_encrypted_task_keeps_only_the_stack(kind, monkeypatch):
     from receiver.app.encrypted import encrypt_result, encrypt_to_members
-    from receiver.app.exactly_once import hand_back
 
     monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", "A" * 43)
     results = {

@@ -17,6 +17,7 @@ from receiver.core.quarantine.refusal import (
 from receiver.core.records.previous_release import MAX_DETAIL
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
+from tests.support.wire.hand_backs import hand_back
 
 
 def test_an_invalid_event_is_kept_with_those_ids_that_are_valid() -> None:
@@ -36,8 +37,6 @@ def test_members_differ_by_their_text() -> None:
 
 
 def failure(error: Exception, versions: str = CELERY) -> RefusedEvent:
-    from receiver.app.exactly_once import hand_back
-
     event = make_event(hand_back(an_id(1), versions, {}), task_id=an_id(1))
     failed = HandlerFailed(event.event_id, "Error", "shop.py:7", None, "a text: of ours", error)
     return RefusedEvent.from_error("d", event, Outcome.HANDLER_FAILED, failed)
