@@ -95,7 +95,7 @@ async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load)
             stop = asyncio.Event()
             sending = asyncio.create_task(load.until(stop))
             try:
-                await counts_when(embedded, lambda found: "receiver_bodies" in found, text=ARGUMENT)
+                await counts_when(embedded, lambda found: "orbit_tasks" in found, text=ARGUMENT)
                 await one.logged(message("old tasks removed"), count=2)
                 one.send(signal.SIGTERM)
                 checks = ("verify --platform", "replay --missing")

@@ -156,7 +156,7 @@ class _Planner:
         needs = tuple(self.dice.sample(earlier, self.dice.randint(0, min(3, len(earlier)))))
         self._step(needs=needs, is_callback=bool(needs), any_end=self.dice.random() < 0.25, sent_by=sent_by)
 
-    def _step(self, *, **more: object) -> Step:
+    def _step(self, **more: object) -> Step:
         kind = self.dice.choice(list(Kind))
         (quirk,) = self.dice.choices(list(_QUIRKS), list(_QUIRKS.values()))
         step = Step(name=f"{self._flow.name}.{len(self._flow.steps)}", kind=kind, quirk=quirk, **more)
