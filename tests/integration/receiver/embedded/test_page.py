@@ -215,7 +215,7 @@ async def test_a_result_that_waits_for_its_own_retry_is_no_failure(embedded, tmp
         await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_deliveries WHERE cause IS NOT NULL"))
     # This is how releases up to 0.14.0 have left a hand-back that had asked for a retry.
     await embedded.sql("DELETE FROM receiver_quarantine")
-    await embedded.sql("UPDATE orbit_deliveries SET cause = 'retry', next_available_at = '2100-01-01'")
+    await embedded.sql("UPDATE orbit_deliveries SET cause = 'retry', lease_until = '2100-01-01'")
     async with embedded.working("--page", ANY_PORT, app=FAILING_APP, **variables) as worker, visitor(worker) as client:
         (task,) = await embedded.sql("SELECT task_id FROM orbit_tasks")
         page = (await client.get(f"/find?id={task['task_id']}")).text

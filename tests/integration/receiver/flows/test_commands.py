@@ -1,5 +1,6 @@
 """What a person sees of the tasks that wait for others, and how the commands end their waiting."""
 
+import json
 from asyncio import to_thread
 
 import pytest
@@ -7,10 +8,14 @@ from celery import chord
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
+from receiver.celery.failures import serialize_exception
+from receiver.celery.messages.conversion import build_announcement, parse_stored_message
 from receiver.core.records.join_states import COLUMNS
 from receiver.flows.reading import FlowReader
-from receiver.testing import run_tasks
-from tests.support.receiver.apps.fixable_jobs import app, celery, load, load_once, report, step
+from receiver.outbox.request import build_row
+from receiver.outbox.statement import build_insert
+from receiver.testing import run_tasks, submitted
+from tests.support.receiver.apps.fixable_jobs import app, celery, load, report, step
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.process import receiver_variables, subscribe
 
@@ -19,18 +24,18 @@ class Desk:
     """A database whose tasks `run_tasks` runs, and the commands for it."""
 
     def __init__(self, database, ran, variables):
-        self.sql, self._dsn, self._ran, self._variables = database.sql, database.dsns.run, ran, variables
+        self.sql, self.dsn, self._ran, self._variables = database.sql, database.dsns.run, ran, variables
 
     async def write(self, *statements):
         def execute():
-            with engine_of(self._dsn).begin() as connection:
+            with engine_of(self.dsn).begin() as connection:
                 for one in statements:
                     one(connection) if callable(one) else connection.execute(one)
 
         await to_thread(execute)
 
     async def work(self, handler=app):
-        events = await run_tasks(handler, dsn=self._dsn.render(), raise_errors=False)
+        events = await run_tasks(handler, dsn=self.dsn.render(), raise_errors=False)
         return [(one.key, one.state) for one in events]
 
     async def run(self, command):
@@ -91,6 +96,16 @@ async def test_a_failed_chord_is_named_but_is_no_problem(desk):
     assert any(line.endswith("orbit task retry second") for line in (await desk.run("status")).said)
 
 
+async def replace_by_discard_notice(desk):
+    """Leave what releases up to 0.14.0 have queued when they gave up the result of an `exactly_once` task."""
+    (member,) = await submitted(dsn=desk.dsn.render())
+    error = json.dumps({"exception": serialize_exception(ValueError()), "traceback": ""})
+    message = parse_stored_message(bytes(member.task.payload))
+    notice = build_announcement(message, state="FAILED", code="TASK_RAISED", error=error)
+    await desk.sql("DELETE FROM receiver_outbox WHERE operation_key = %s", member.key)
+    await desk.write(build_insert(build_row(*notice)))
+
+
 @pytest.mark.parametrize(
     ("how", "state", "command"),
     [
@@ -100,11 +115,12 @@ async def test_a_failed_chord_is_named_but_is_no_problem(desk):
     ],
 )
 async def test_no_retry_is_advised_for_a_member_that_it_cannot_repair(desk, how, state, command):
-    member = (load_once if how == "body" else load).s("broken").set(task_id="member")
-    member.set(expires=-1 if how == "expired" else None)
+    member = load.s("broken").set(task_id="member", expires=-1 if how == "expired" else None)
     await to_thread(chord([member], report.s() | report.s()).apply_async)
     if how == "revoked":
         await to_thread(celery.control.revoke, "member")
+    elif how == "body":
+        await replace_by_discard_notice(desk)
     await desk.work(celery)
     _, found = await desk.status()
     ((flow,), (note,)) = found["flows"], found["notes"]

@@ -35,11 +35,6 @@ def load(word, *_):
     return word
 
 
-@celery.task(name="waiting.load_once", shared=False, exactly_once=True, throws=(ValueError,))
-def load_once(word):
-    return load(word)
-
-
 @celery.task(name="waiting.shaky", bind=True, shared=False, acks_late=True, reject_on_worker_lost=True)
 def shaky(self):
     """Its first attempt dies, so that the retry of its second one can only be reported as a success."""
