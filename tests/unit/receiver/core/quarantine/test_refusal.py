@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from orbit.protocol.errors import InvalidValue
-from receiver.core.handler.hand_backs import CELERY
 from receiver.core.inbox.outcome import HandlerFailed, Outcome
 from receiver.core.quarantine.refusal import (
     RefusedEvent,
@@ -36,7 +35,7 @@ def test_members_differ_by_their_text() -> None:
     assert differing_members(one.text, other.text) == ["error_code", "event_type", "result", "state"]
 
 
-def failure(error: Exception, versions: str = CELERY) -> RefusedEvent:
+def failure(error: Exception, versions: str = "celery") -> RefusedEvent:
     event = make_event(hand_back(an_id(1), versions, {}), task_id=an_id(1))
     failed = HandlerFailed(event.event_id, "Error", "shop.py:7", None, "a text: of ours", error)
     return RefusedEvent.from_error("d", event, Outcome.HANDLER_FAILED, failed)
