@@ -164,11 +164,24 @@ class Saying(str):
         return self in other
 
 
-# What `exactly_once` changes for the sender and in the rows. The manual has each.
+UNSTORABLE = {"unserializable()": ["task_prerun [] {}", "task_failure RuntimeError", "task_postrun FAILURE"]}
+# What `exactly_once` changes. The manual has each.
 WITH_THE_OPTION = {
-    # The function runs in one transaction.
-    "django_delay": {"atomic": True},
+    # The function runs in one transaction, which also has the tasks that it sends.
+    "django_delay": {
+        "atomic": True,
+        "in_transaction()": ["task_prerun [] {}", "task_success True", "task_postrun SUCCESS"],
+    },
     "django_task_rolls_back": {"rows": []},
+    "task_sends_a_task_and_fails": {
+        "rows": [],
+        "add(1, 1)": [],
+        "state of add(1, 1)": "PENDING",
+        "child": "raises TimeoutError",
+    },
+    # `once` refuses the value before Celery gets it.
+    "result_that_cannot_be_serialized": UNSTORABLE | {"got": "raises RuntimeError"},
+    "flow_failure_of_a_value_that_cannot_be_serialized": UNSTORABLE,
 }
 
 # These take long, mostly to start a worker of their own, and no result backend has a part in what they show.
