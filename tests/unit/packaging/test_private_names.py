@@ -36,7 +36,6 @@ OF_LIBRARIES = {
         _restore_group _save_group _store_result _strip_prefix""",
     "celery.beat": "_heap _when",
     "celery.local": "_get_current_object",
-    "celery.utils.dispatch.signal": "_live_receivers",
     "celery.utils.threads": "__ident_func__",
     "concurrent.futures.thread": "_threads",
     "django.db.backends.utils": "_execute_with_wrappers",

@@ -155,15 +155,6 @@ WITH_OUR_BACKEND = {
 }
 
 
-class Saying(str):
-    """Equal to each text that contains it."""
-
-    __hash__ = str.__hash__
-
-    def __eq__(self, other):
-        return self in other
-
-
 UNSTORABLE = {"unserializable()": ["task_prerun [] {}", "task_failure RuntimeError", "task_postrun FAILURE"]}
 # What `exactly_once` changes. The manual has each.
 WITH_THE_OPTION = {

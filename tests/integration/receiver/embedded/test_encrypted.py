@@ -68,6 +68,9 @@ async def after_all_tasks(embedded, secret, *options, **variables):
         sender = await python("-m", jobs.__name__, secret, env=embedded.variables | variables)
         _, complaints = await sender.communicate()
         assert sender.returncode == 0, complaints.decode()
+        (refused,) = await eventually(lambda: embedded.sql("SELECT delivery_id FROM receiver_quarantine"))
+        discarded = await ran.one("quarantine", "discard", refused["delivery_id"], variables=embedded.variables)
+        assert discarded.code == 0, discarded
         yield worker, client
 
 

@@ -148,6 +148,16 @@ def store(password: str, tx):
     note(tx, "store", password)
 
 
+@app.task("secrets.app.unstorable", encrypted=ENCRYPTED)
+def unstorable(password: str) -> str:
+    return password
+
+
+@unstorable.on_success
+def refuse_result(tx, event, result):
+    raise PermissionError(result)
+
+
 @app.task("secrets.app.repeat")
 def repeat(value: str) -> str:
     return value
@@ -188,7 +198,7 @@ def app_send(password: str):
 
 def send_all(secret):
     with create_engine(os.environ["ORBIT_RECEIVER_DSN"].replace("mysql:", "mysql+pymysql:")).begin() as connection:
-        for one in (shout, deny, store):
+        for one in (shout, deny, store, unstorable):
             connection.execute(one.statement(secret))
     for name, make in CANVASES.items():
         if name == "plain callback" and "SECRET_JOBS_BACKEND" in os.environ:
