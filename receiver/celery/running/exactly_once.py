@@ -36,11 +36,9 @@ _ASYNC_MESSAGE: Final = (
 _CALLED_TASK: Final[ContextVar[Any]] = ContextVar("receiver_celery_exactly_once", default=None)
 """The task that the running message calls, by itself or through a map. Any other call is that of a plain function."""
 _IS_IN_FUNCTION: Final = ContextVar("receiver_celery_in_exactly_once", default=False)
+_REPLACEMENT: Final[ContextVar[Any]] = ContextVar("receiver_celery_replacement", default=None)
+"""What the running function has passed to `replace`. It may catch that Ignore, and later raise another."""
 _prepared_tasks: Final[WeakSet[Any]] = WeakSet()
-
-
-class _Replaced(Ignore):  # type: ignore[misc]  # - Celery ships no types
-    """Ends a function that has called `replace`. The argument is the signature."""
 
 
 def prepare_task(task: Any) -> None:
@@ -67,10 +65,13 @@ def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., 
     @wraps(function)
     def wrapper(*args: object, **kwargs: object) -> object:
         def call(tx: object) -> object:
+            token = _REPLACEMENT.set(None)
             try:
                 return function(*args, **kwargs, **({"tx": tx} if has_tx else {}))
-            except Ignore as ignored:  # such a task commits
-                return {_IGNORED: ignored.args[0] if isinstance(ignored, _Replaced) else None}
+            except Ignore:  # such a task commits
+                return {_IGNORED: _REPLACEMENT.get()}
+            finally:
+                _REPLACEMENT.reset(token)
 
         if (eager_name := awaiting.EAGER_TASK_NAME.get()) is not None:
             lacks_tx = has_tx and "tx" not in inspect.signature(function).bind_partial(*args, **kwargs).arguments
@@ -107,7 +108,8 @@ def _call_with_receipt(function: Callable[..., object], call: Callable[[object],
 def _replace_after_commit(task: Any, signature: Any) -> object:
     """Keep the replacement in the receipt. If it were sent now, a crash after the COMMIT could lose it."""
     if _IS_IN_FUNCTION.get() and awaiting.EAGER_TASK_NAME.get() is None:
-        raise _Replaced(signature)
+        _REPLACEMENT.set(signature)
+        raise Ignore
     return type(task).replace(task, signature)
 
 
