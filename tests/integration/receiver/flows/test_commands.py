@@ -98,7 +98,7 @@ async def test_a_failed_chord_is_named_but_is_no_problem(desk):
 
 async def replace_by_discard_notice(desk):
     """Leave what releases up to 0.14.0 have queued when they gave up the result of an `exactly_once` task."""
-    (member,) = await submitted(dsn=desk.dsn.render())
+    (member,) = [one for one in await submitted(dsn=desk.dsn.render()) if one.task.handler == load.name]
     error = json.dumps({"exception": serialize_exception(ValueError()), "traceback": ""})
     message = parse_stored_message(bytes(member.task.payload))
     notice = build_announcement(message, state="FAILED", code="TASK_RAISED", error=error)

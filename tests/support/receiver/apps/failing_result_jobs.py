@@ -9,7 +9,8 @@ from tests.support.receiver.celery_apps.failing_jobs import celery, task
 from tests.support.wire.hand_backs import hand_back
 
 APP = f"{__name__}:celery"
-_VERSIONS = "old old"
+_VERSIONS = "celery"
+"""Only with this tag does the quarantine keep the message of an exception."""
 
 app = app_of(celery)
 
