@@ -52,7 +52,7 @@ class EmbeddedWorld(World):
         for number, pool in enumerate(POOLS):
             dsn = await self._through(SIDE, self.account)
             variables = {**self.variables, **more, "ORBIT_RECEIVER_DSN": dsn.render()}
-            root = self._root_of(number, len(POOLS))
+            root = self._root_of(number)
             self._keep_running(Member(("work", name, pool), variables, own_group=True, root=root))
         for member in self.members:
             await member.consuming()

@@ -35,7 +35,7 @@ class ImportsWorld(EmbeddedWorld):
         for number, pool in enumerate(POOLS):
             dsn = await self._through(SIDE, self.account)
             variables = self.site.variables | self._settings | {"SITE_DATABASE": dsn.render()}
-            root = self._root_of(number, len(POOLS))
+            root = self._root_of(number)
             self._keep_running(Member(("work", pool, "-c", "12"), variables, own_group=True, root=root))
         await self.until_all_work()
 
