@@ -136,7 +136,7 @@ async def test_only_the_users_functions_need_a_zone(receiver, in_china):
     [
         ("", "", False),
         ("", "receiver.celery.on_failure(mail)(lambda tx, event: None)", True),
-        pytest.param("exactly_once=True", "", False, marks=pytest.mark.long),
+        pytest.param("exactly_once=True", "", True, marks=pytest.mark.long),
         pytest.param("", "features.app_for(celery).on('other')(lambda tx, event: None)", True, marks=pytest.mark.long),
     ],
 )
