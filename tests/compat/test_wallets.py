@@ -44,7 +44,7 @@ def test_only_the_alternatives_need_an_operator(mysql, tmp_path):
         assert name == "wallet"
         cause = json.loads(shop.run(TODAY, "orbit", "task", "show", task_id, "--json"))["cause"]
         assert "add_to_wallet after open_wallet, both without key=" in cause
-        assert "If open_wallet did" in explain_cause(cause)
+        assert "let the task call open_wallet first" in explain_cause(cause)
         resolve(shop, task_id)
         shop.wait_for(STATES, (("SUCCESS", 4),))
     assert shop.runs() == [row for rows in ROWS.values() for row in rows]

@@ -35,18 +35,15 @@ _MEANINGS: Final = {
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
     "SIGKILL": "Its process was killed, usually for lack of memory.",
 }
-_AMBIGUOUS_CALL: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) after (?P<committed>.+?), both without")
-_AMBIGUOUS_CALL_ADVICE: Final = (
-    "An earlier attempt has committed {committed}, and {function} has not run. If {committed} did the task's work,"
-    " resolve it as succeeded. Otherwise, let the other open tasks that have run {function} finish, give only that"
-    " function a key=, deploy, and retry."
+# The advice is that of the worker's log, in `receiver.receipts.changed_keys`.
+_REVIEW_ADVICE: Final = (
+    "If the task's work is done, resolve it as succeeded. If a deploy has renamed a function, added or removed a key,"
+    " or moved @once, deploy the earlier code, and retry."
 )
+_WHOLE_TASK: Final = "the whole task"
+_BOTH_WITHOUT_KEY: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) after (?P<committed>.+?), both without")
 _NEW_KEY: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) with a new key=")
-_NEW_KEY_ADVICE: Final = (
-    "{function} has a key=, but an earlier attempt may have committed its work without one. If the task's work is done,"
-    " resolve it as succeeded. Otherwise, let the open tasks finish that have run it with the key, because they would"
-    " repeat its work. Then deploy it without that key, and retry."
-)
+_REMOVED_KEY: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) without key=, after (?P<committed>.+?) with one")
 _CALLBACKS: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) with unfinished on_commit")
 _CALLBACKS_ADVICE: Final = (
     "{function} has committed, but its on_commit callbacks have not finished. Do what they have left undone, and retry"
@@ -59,11 +56,26 @@ def explain_cause(cause: str) -> str:
     """Return a sentence that explains the cause, or an empty string if the cause speaks for itself."""
     if cause.startswith(KEY_MISSING):  # only our own exception of this name has a key's id after it
         return _NO_KEY
-    if call := _AMBIGUOUS_CALL.match(cause):
-        return _AMBIGUOUS_CALL_ADVICE.format_map(call.groupdict())
+    if call := _BOTH_WITHOUT_KEY.match(cause):
+        committed = call["committed"]
+        remedy = None if committed == _WHOLE_TASK else _call_first(committed)
+        return _explain_review(call["function"], committed, remedy)
     if call := _NEW_KEY.match(cause):
-        return _NEW_KEY_ADVICE.format_map(call.groupdict())
+        return _explain_review(call["function"], "a function without a key", _call_first("that function"))
+    if call := _REMOVED_KEY.match(cause):
+        return _explain_review(call["function"], f"{call['committed']} with a key", f"give {call['function']} a key=")
     if call := _CALLBACKS.match(cause):
         return _CALLBACKS_ADVICE.format_map(call.groupdict())
     code = cause.partition(" at ")[0]
     return _MEANINGS.get(code) or ("Its process has ended while it ran." if _CRASH_CODE.fullmatch(code) else "")
+
+
+def _explain_review(function: str, committed: str, remedy: str | None) -> str:
+    """`remedy` lets both run if they are separate work. There is none after the whole task, which no task can call."""
+    reason = f"An earlier attempt has committed {committed}, which may be the same work, so {function} has not run."
+    separate = f" If they are separate work, {remedy}, deploy, and retry." if remedy else ""
+    return f"{reason} {_REVIEW_ADVICE}{separate}"
+
+
+def _call_first(committed: str) -> str:
+    return f"let the task call {committed} first, or decorate it with @once and give the other its own name and a key="

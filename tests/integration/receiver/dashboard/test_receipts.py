@@ -66,5 +66,5 @@ async def test_a_review_says_what_becomes_of_the_steps(desk):
     async with working(desk):
         await desk.until(crashed="needs_review", stopped="needs_review")
     stopped = (await desk.open("task?id=stopped")).text
-    assert [text in stopped for text in ("without that key", "stops here again", "retry skips")] == [True, True, False]
+    assert [text in stopped for text in ("earlier code", "stops here again", "retry skips")] == [True, True, False]
     assert "A retry skips the steps" in (await desk.open("task?id=crashed")).text
