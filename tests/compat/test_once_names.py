@@ -8,7 +8,8 @@ from tests.compat.releases import PROGRAMS, TODAY
 
 UNCHANGED = {"whole": "SUCCEEDED saved", "mixed": "SUCCEEDED booked booked saved"}
 CHANGED = ("renamed", "key_added", "made_whole", "divided")
-TASKS = "SELECT labels ->> '$.id', task_id, state FROM orbit_tasks ORDER BY task_id"
+# A review is announced to Celery by a task with the same label.
+TASKS = "SELECT labels ->> '$.id', task_id, state FROM orbit_tasks WHERE handler <> 'celery.announce' ORDER BY task_id"
 RETRYING = "SELECT COUNT(*) FROM receiver_results WHERE state = 'RETRY'"
 OPEN = "SELECT COUNT(*) FROM receiver_results WHERE state NOT IN ('SUCCESS', 'FAILURE')"
 

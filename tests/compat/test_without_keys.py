@@ -21,9 +21,8 @@ PROMISED = {
     # A whole task is retried without a review, and that of an app also after an exception.
     "whole_task": "SUCCEEDED booked",
     "whole_task_in_app": "SUCCEEDED booked",
-    # A function that has committed is skipped, even under a new name. A rollback does not count.
+    # A function that has committed is skipped. A rollback does not count.
     "crash_after_commit": "SUCCEEDED booked",
-    "renamed": "SUCCEEDED saved",
     "rolled_back": "SUCCEEDED booked",
     # Inside another `once`, the outer receipt covers it.
     "nested": "SUCCEEDED booked reserved",
@@ -51,19 +50,18 @@ PROMISED = {
     # An operator resolves the task, or gives a key to the function that has not run.
     "resolved": "SUCCEEDED reserved",
     "key_for_other": "SUCCEEDED booked reserved",
-    # A function that gets a key, or another one after a rename, waits for a review too.
+    # A renamed function, one that gets a key, or another one after a rename, waits for a review too.
+    "renamed": "NEEDS_REVIEW saved",
     "key_for_committed": "NEEDS_REVIEW booked",
     "other_after_rename": "NEEDS_REVIEW saved",
-    # Without a deploy, a function can also be called with a key.
-    "with_and_without_key": "SUCCEEDED booked booked reserved",
-    "key_in_retry": "SUCCEEDED booked reserved",
-    "first_time_key_in_retry": "SUCCEEDED booked reserved",
+    # So does a call with a key before the attempt has reached the one without, even if no deploy has added the key.
+    "with_and_without_key": "NEEDS_REVIEW booked reserved",
+    "key_in_retry": "NEEDS_REVIEW reserved",
+    "first_time_key_in_retry": "NEEDS_REVIEW reserved",
     # Two functions log a warning, and two in a row raise an error.
     "warned": "SUCCEEDED booked logged",
     "two_in_a_row": "FAILED reserved",
 }
-# The receipts of 0.11.0 do not say where `once` was called.
-AFTER_0_11 = PROMISED | {"key_in_retry": "NEEDS_REVIEW reserved"}
 
 WAITING_FOR_DEPLOY = {
     "renamed",
@@ -133,6 +131,5 @@ def test_the_promises_hold_today(mysql, tmp_path):
 
 @pytest.mark.parametrize("release", [FIRST_WITH_SETTINGS, *for_data(FIRST_WITH_CLOSING)], indirect=True)
 def test_todays_worker_decides_by_the_releases_notes(release, mysql, tmp_path):
-    expected = AFTER_0_11 if release.root.name == FIRST_WITH_SETTINGS else PROMISED
     outcomes, _ = run_tasks(release, mysql, tmp_path, WAITING_FOR_DEPLOY, deployed=TODAY)
-    assert outcomes == {name: expected[name] for name in WAITING_FOR_DEPLOY}
+    assert outcomes == {name: PROMISED[name] for name in WAITING_FOR_DEPLOY}
