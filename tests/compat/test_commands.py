@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from tests.compat.manual import is_announced
 from tests.compat.releases import TODAY, changed_copy
 
 # The order of these commands' lines depends on ids and times.
@@ -62,12 +63,20 @@ def refused(before, after):
     return set(before["accepted"]) - set(after["accepted"])
 
 
+def without_removed_commands(before, after):
+    """Leave out the steps of the commands that are gone, if the changelog says so."""
+    removed = {name for name in before["commands"] if name not in after["commands"] and is_announced(name)}
+    return {"steps": {line: step for line, step in before["steps"].items() if step["command"] not in removed}}
+
+
 def test_piped_fields_keep_their_positions(release, observe):
-    assert moved_fields(observe(release, "commands.py"), observe(TODAY, "commands.py")) == {}
+    before, after = observe(release, "commands.py"), observe(TODAY, "commands.py")
+    assert moved_fields(without_removed_commands(before, after), after) == {}
 
 
 def test_exit_codes_are_the_same(release, observe):
-    assert changed_codes(observe(release, "commands.py"), observe(TODAY, "commands.py")) == {}
+    before, after = observe(release, "commands.py"), observe(TODAY, "commands.py")
+    assert changed_codes(without_removed_commands(before, after), after) == {}
 
 
 def test_probes_and_payloads_are_still_accepted(release, observe):
