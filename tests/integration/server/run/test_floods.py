@@ -235,7 +235,7 @@ async def test_a_session_that_does_not_wait_for_answers_reads_why_it_ends(
 
 async def test_requests_that_are_sent_ahead_are_answered_in_order_up_to_a_limit(process: NodeProcess) -> None:
     reader, writer = await asyncio.open_connection(*address(process))
-    writer.write(b"GET /livez HTTP/1.1\r\n\r\n" * 300)
+    writer.write(b"GET /livez HTTP/1.1\r\nHost: node\r\n\r\n" * 300)
     async with asyncio.timeout(WAIT_S):
         answers = (await reader.read()).split(b"HTTP/1.1 ")[1:]
     writer.close()
@@ -249,7 +249,7 @@ async def test_subscriptions_asked_for_in_a_loop(process: NodeProcess, credentia
     """The first 64 are made, and all others are refused with a reason. Nobody else waits for their locks."""
     body = json.dumps({"queue_id": credentials["queue_id"], "event_types": ["task.failed"]})
     head = (
-        f"POST /v1/subscriptions HTTP/1.1\r\nAuthorization: Bearer {credentials['token']}\r\n"
+        f"POST /v1/subscriptions HTTP/1.1\r\nHost: node\r\nAuthorization: Bearer {credentials['token']}\r\n"
         f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nIdempotency-Key: "
     )
     others = Others(process.base_url, credentials)
@@ -287,9 +287,9 @@ class Flood(NamedTuple):
 # The largest is last, because a process keeps some of the memory that it has had.
 FLOODS: Final = {
     "of a session with endless pings": Flood(1, endless_pings, 4 * MIB),
-    "with 100,000 requests each": Flood(20, lambda _: b"GET /livez HTTP/1.1\r\n\r\n" * 100_000, 32 * MIB),
+    "with 100,000 requests each": Flood(20, lambda _: b"GET /livez HTTP/1.1\r\nHost: node\r\n\r\n" * 100_000, 32 * MIB),
     "of sessions without a hello": Flood(300, upgrade, 32 * MIB, ends=False),
-    "that read no answers": Flood(200, lambda _: b"GET /openapi.json HTTP/1.1\r\n\r\n" * 40, 96 * MIB),
+    "that read no answers": Flood(200, lambda _: b"GET /openapi.json HTTP/1.1\r\nHost: node\r\n\r\n" * 40, 96 * MIB),
     "that say nothing": Flood(11_000, lambda _: b"", 128 * MIB, ends=False),
 }
 

@@ -216,7 +216,8 @@ async def test_a_node_that_is_told_to_stop_answers_what_it_has_and_exits_with_0(
         reader, writer = await asyncio.open_connection(api.http.base_url.host, api.http.base_url.port)
         async with asyncio.timeout(DEADLINE_S):
             writer.write(
-                f"POST /v1/tasks/{task_id}/cancel HTTP/1.1\r\nAuthorization: Bearer {credentials['token']}\r\n"
+                f"POST /v1/tasks/{task_id}/cancel HTTP/1.1\r\nHost: node\r\n"
+                f"Authorization: Bearer {credentials['token']}\r\n"
                 "Content-Type: application/json\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n".encode()
             )
             assert b" 100 " in await reader.readuntil(b"\r\n\r\n"), "the node has begun the request"
