@@ -91,15 +91,6 @@ def send_order(order):
     raise LookupError(order)
 
 
-class KeyMissing(Exception):
-    """It has nothing to do with encryption."""
-
-
-@task(exactly_once=True)
-def unlock(door):
-    raise KeyMissing(door)
-
-
 @app_of(celery).task("shop.step")
 def step(word: str) -> str:
     if word == "broken" and _is_broken():
