@@ -18,8 +18,7 @@ EXPLAINED_IN = {
     "receiver.celery.worker": "[the worker](celery.md#the-worker)",
     "receiver.commands": "[waiting at startup](receiver.md#waiting-at-startup)",
     "receiver.consume": (
-        "[refused events](stored-events.md#refused-events), [a failing handler](handlers.md#when-it-fails),"
-        " [a failing body](exactly-once.md#when-a-body-fails)"
+        "[refused events](stored-events.md#refused-events), [a failing handler](handlers.md#when-it-fails)"
     ),
     "receiver.dashboard": "[the dashboard](../dashboard.md)",
     "receiver.django": "[Django](django.md#what-the-orm-does-in-a-handler)",

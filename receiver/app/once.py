@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
+    from orbit.protocol.events.event import Event
 
 MARKER_ATTRIBUTE: Final = "_receiver_once"
 """The attribute in which the function that `once` returns refers to itself."""
@@ -15,6 +16,9 @@ DEFAULT_MAX_ATTEMPTS: Final = 10
 
 TASK_DSN: Final[ContextVar[DSN | None]] = ContextVar("receiver_task_dsn", default=None)
 """The database of `exactly_once` tasks in a test or a replay, which need not be the one in the environment."""
+
+LOST_SUCCESS: Final[ContextVar[Event | None]] = ContextVar("receiver_lost_success", default=None)
+"""The result whose task a replay is calling again."""
 
 
 def is_wholly_once(function: object) -> bool:

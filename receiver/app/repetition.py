@@ -21,7 +21,7 @@ from orbit.sdk.runner.call import Call
 from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.handlers import StopReason
 from orbit.sdk.runner.threads import Threads
-from receiver.app.once import TASK_DSN
+from receiver.app.once import LOST_SUCCESS, TASK_DSN
 from receiver.core.handler.origin import REPLAYED_TASK
 
 if TYPE_CHECKING:
@@ -62,6 +62,7 @@ async def repeat_attempt(
 
     def start() -> Call:
         TASK_DSN.set(dsn)
+        LOST_SUCCESS.set(event)
         REPLAYED_TASK.set(event.task_id)
         return Call(handler, payload, context, threads=threads, limits=_LIMITS, ended=ended.set, attempt=attempt)
 

@@ -20,6 +20,7 @@ from orbit.terminal.printer import Printer
 from orbit.terminal.shell import option
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
 from receiver.core.records.outbox.earlier_tasks import KEY_REUSED
+from receiver.core.records.outbox.replayed import DOUBTFUL_ARGUMENTS
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.records.outbox.states import OTHER_ARGUMENTS, RowState
 from receiver.core.settings import load_settings
@@ -81,7 +82,7 @@ async def retry(settings: Settings, keys: Sequence[str], *, everything: bool, to
         started_keys = [flow.join.key for flow in blocked if await repairs.start(lane, flow.join)]
         change = partial(outbox.retry, to_this_queue=to_this_queue)
         await _change_open_rows(
-            settings, lane, change, "retried", keys, handled_keys=started_keys, needs_key=_is_reused_key
+            settings, lane, change, "retried", keys, handled_keys=started_keys, needs_key=_needs_own_decision
         )
 
 
@@ -120,8 +121,8 @@ async def _open_outbox(settings: Settings) -> AsyncIterator[tuple[Lane, Outbox]]
         yield lane, Outbox(lane, settings.credentials.queue_id)
 
 
-def _is_reused_key(entry: OutboxEntry) -> bool:
-    return entry.reason in {KEY_REUSED, OTHER_ARGUMENTS}
+def _needs_own_decision(entry: OutboxEntry) -> bool:
+    return entry.reason in {KEY_REUSED, OTHER_ARGUMENTS} or (entry.reason or "").endswith(DOUBTFUL_ARGUMENTS)
 
 
 def _require_keys_or_all(keys: Sequence[str], *, everything: bool) -> None:

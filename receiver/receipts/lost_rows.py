@@ -9,7 +9,8 @@ the steps that still have receipts. It also repeats what the task does outside o
 written as refused. That commits before the replay stores the result, which would hide the loss from the next replay.
 
 A task with `exactly_once` does nothing outside of `once`, so the replay calls its function at once; see
-`receiver.app.repetition`. Only if that fails is its rerun held.
+`receiver.app.repetition`. Its rerun is only held if that fails, or if an earlier task may have given it an id that is
+now another row's.
 """
 
 from __future__ import annotations
@@ -30,13 +31,15 @@ from receiver.app.repetition import repeat_attempt
 from receiver.core.records import view_sql
 from receiver.core.records.access import RowReader
 from receiver.core.records.holds import ANY_RECEIPT
-from receiver.core.records.outbox.replayed import rerun_reason
+from receiver.core.records.outbox.earlier_tasks import EARLIER_RERUN, parse_rows_without_task, query_rows_without_task
+from receiver.core.records.outbox.replayed import DOUBTFUL_ARGUMENTS, rerun_reason
 from receiver.core.records.outbox.rows import Outbox
-from receiver.core.records.outbox.states import RowState
-from receiver.core.records.outbox.transitions import DISCARD, WRITE_STEPS
+from receiver.core.records.outbox.states import RowState, is_derived
+from receiver.core.records.outbox.transitions import DISCARD, REPLACE_REASON, WRITE_STEPS
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.adoption import RETRY_FOR_S
 from receiver.core.restore.exemptions import read_exemptions
+from receiver.core.setup.lost_orders import refuse_results_of_lost_orders
 from receiver.outbox.keys import derive_key
 from receiver.outbox.request import build_row
 from receiver.receipts.records import histories
@@ -45,8 +48,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
     from orbit.sdk import OrbitClient, Task
+    from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.core.settings import ConsumeSettings
 
 _NO_RERUN: Final = "; it cannot run again, because {}, so put its rows back by hand, and discard this"
@@ -73,19 +78,38 @@ class LostRows:
         lacking = [event for event in events if await self._lacks_receipts(event)]
         for event in await self._never_stored(lacking) if lacking else ():
             task = await self._find_task(event)
-            if is_their_turn and task is not None and await self._writes_rows_again(task, event):
+            handler = self._replay_handler(task) if is_their_turn else None
+            is_doubtful = handler is not None and await self._has_doubtful_arguments(event)
+            if handler and task and not is_doubtful and await self._writes_rows_again(handler, task, event):
                 await self._discard_rerun(event)
-            else:
-                await self._write(_rerun_of(event, task))
-                self._held.add(event.task_id)
+                continue
+            await self._write(_rerun_of(event, task), is_doubtful=is_doubtful)
+            self._held.add(event.task_id)
         return len(self._held) - held_before
 
-    async def _writes_rows_again(self, task: Task, event: Event) -> bool:
+    def _replay_handler(self, task: Task | None) -> RegisteredHandler | None:
+        if self._app is None or task is None:
+            return None
         capability = Capability(
             handler=task.handler, handler_version=task.handler_version, payload_version=task.payload_version
         )
-        if self._app is None or (handler := self._app.replay_handlers.get(capability)) is None:
+        handler: RegisteredHandler | None = self._app.replay_handlers.get(capability)
+        return handler
+
+    async def _has_doubtful_arguments(self, event: Event) -> bool:
+        """Whether the result has to wait, or another task has sent this one, and an earlier task's rows are lost."""
+        queries = query_rows_without_task(self._queue_id, [event.key])
+        if not queries:
             return False
+        rows = parse_rows_without_task(
+            await self._lanes.read(lambda tx: tx.together(*queries), budget_s=CALL_TIMEOUT_S)
+        )
+        if rows is not None and refuse_results_of_lost_orders([event], rows):
+            return True
+        reasons = {"first": rerun_reason(""), "own": rerun_reason(event.task_id)}
+        return is_derived(event.key or "") and bool(await self._rows.fetch(EARLIER_RERUN, **reasons))
+
+    async def _writes_rows_again(self, handler: RegisteredHandler, task: Task, event: Event) -> bool:
         timeout_s = task.retry.attempt_timeout_ms / 1000
         return await repeat_attempt(
             handler, bytes(task.payload), event, labels=event.labels, dsn=self._settings.dsn, timeout_s=timeout_s
@@ -126,12 +150,19 @@ class LostRows:
                 raise
             return None
 
-    async def _write(self, row: dict[str, Any]) -> None:
+    async def _write(self, row: dict[str, Any], *, is_doubtful: bool) -> None:
         size = len(row["request"].encode())
         insert = WRITE_STEPS.of(
             [row | {"queue_id": self._queue_id, "bytes": size, "state": RowState.REFUSED.value, "at": None}]
         )
-        await self._lanes.run_again(lambda tx: tx.execute(insert), budget_s=CALL_TIMEOUT_S)
+        doubt = {"queue_id": self._queue_id, "keys": [row["key"]], "reason": row["reason"] + DOUBTFUL_ARGUMENTS}
+
+        async def write(transaction: Transaction) -> None:
+            await transaction.execute(insert)
+            if is_doubtful:  # the row can be older than the doubt
+                await transaction.execute(REPLACE_REASON, doubt)
+
+        await self._lanes.run_again(write, budget_s=CALL_TIMEOUT_S)
 
 
 def _key_of_rerun(event: Event) -> str:

@@ -24,6 +24,7 @@ UNFINISHED = (
 class Shop(Installation):
     def __init__(self, release, mysql, folder, kind):
         super().__init__(release, mysql, folder, database_for_embedded(mysql))
+        self.admin = mysql.admin.with_database(self.inbox.database)
         self.mails = folder / "mails"
         self.mails.touch()
         self.environ |= {"CREDITS": kind, "CREDITS_MAILS": str(self.mails), "RECEIVER_HANDLER": "credits:app"}
@@ -105,7 +106,7 @@ def test_a_rolling_deploy_and_a_restore(shop, release):
     shop.work_off(TODAY)
     assert (shop.balance, shop.mailed) == (111, 111)
 
-    dump.restore(shop.inbox, backup)
+    dump.restore(shop.admin, backup)
     TODAY.attempt(shop.environ, "receiver", "replay", "--missing")
     assert shop.balance == 111
     # With Celery, the state of the task that the release's receiver has run needs a worker.
@@ -131,7 +132,7 @@ def test_a_kill_needs_no_review_and_a_restore_no_decision(shop):
     shop.work_off(TODAY)
     assert (shop.balance, shop.mailed, shop.credits_in("NEEDS_REVIEW")) == (11, 11, [])
 
-    dump.restore(shop.inbox, backup)
+    dump.restore(shop.admin, backup)
     assert shop.balance == 0
     shop.run("receiver", "replay", "--missing")
     assert shop.balance == 11

@@ -21,6 +21,7 @@ from receiver.celery.messages.conversion import (
     PAYLOAD_VERSION,
     build_copy,
     find_exactly_once_task,
+    is_exactly_once,
     parse_and_decrypt_message,
 )
 from receiver.celery.other_backends import django_results
@@ -37,6 +38,7 @@ from receiver.core.handler import hand_backs
 from receiver.core.handler.origin import ORIGIN, Origin
 from receiver.core.inbox.cause import RESTORE_KEY_ADVICE
 from receiver.encryption.cipher import Damaged, KeyMissing, max_ciphertext_length
+from receiver.exactly_once import first_value
 from receiver.exactly_once.origins import with_origin_label
 
 if TYPE_CHECKING:
@@ -82,7 +84,8 @@ class Handlers:
             execution.require_concurrency_key(context)
             with exactly_once.running(self._celery, message):
                 value = execution.execute(context)
-            return value if keeps_value else _json_copy_if_it_fits(task, value)
+            shown = value if keeps_value else _json_copy_if_it_fits(task, value)
+            return first_value.digest_of(value) if shown is None and is_exactly_once(task) else shown
 
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
             if not self.has_our_backend(task):

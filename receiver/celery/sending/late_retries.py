@@ -1,4 +1,4 @@
-"""Drop a retry that a hook asks for after its task's failure is final, as it is with `exactly_once=True`.
+"""Drop a retry that a hook asks for in an announcement, when its task's failure is final.
 
 The failed run stays listed for an operator to retry. If the hook's retry did the work as well, it would be done twice.
 """
@@ -39,5 +39,5 @@ def log_dropped() -> None:
     _log.error(
         "retry not sent",
         reason="a hook has called retry() after the task's failure was final",
-        todo="with exactly_once, call retry() in the task's function, or use autoretry_for",
+        todo="call retry() in the task's function, or use autoretry_for",
     )

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from orbit.protocol import marker
-from orbit.protocol.errors import InvalidJSON, InvalidValue
-from orbit.protocol.events.event import Event
+from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.quarantine.failure import Failure
@@ -38,9 +37,6 @@ if TYPE_CHECKING:
 CALL_S: Final = 5.0
 
 _ERASED_TOGETHER: Final = 100
-
-_BODY_MARK: Final = f'"{marker.KEY}":'
-"""A text that occurs in the result event of each `exactly_once` task. Other events can have it too."""
 
 
 class QuarantineFull(Exception):
@@ -297,17 +293,6 @@ class Quarantine:
     async def stored_ids(self) -> list[str]:
         """Return the entries whose events are stored, unless they were discarded before."""
         return [delivery_id for (delivery_id,) in await self._fetch(quarantine.STORED_IDS)]
-
-    async def open_hand_backs(self, delivery_ids: Collection[str]) -> AsyncIterator[tuple[str, Event]]:
-        """Yield those open entries that may be hand-backs, with their events, unless these cannot be parsed."""
-        for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
-            if (entry_and_text := await self.read(delivery_id)) is not None:  # one by one, because events can be large
-                _, text = entry_and_text
-                try:
-                    event = Event.parse(text.encode())
-                except (InvalidJSON, InvalidValue):
-                    continue
-                yield delivery_id, event
 
     async def mark_discarded(
         self, tx: Transaction, delivery_ids: Collection[str], require_fence: Callable[[Transaction], None]

@@ -142,10 +142,6 @@ DISCARD: Final = sql(
     "UPDATE receiver_quarantine SET discarded_at = COALESCE(discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
-OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
-"""The result of each `exactly_once` task contains `$mark`, but so can others. The function of such a task runs while
-its event is stored, so a discard means that it has not run, and may have to be reported to Celery as a failure.
-"""
 UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_ENTRIES} AND delivery_id IN ($ids) AND NOT {IS_STORED}"
 )

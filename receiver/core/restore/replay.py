@@ -327,6 +327,8 @@ class Replay:
     async def _check(self, events: Sequence[Event], *, is_their_turn: bool = True) -> None:
         for check in self._checks:
             self.counts.held_tasks += await check(events, is_their_turn=is_their_turn)
+            if self.accepts_other_arguments:
+                await self._outbox.accept_other_arguments()
 
     async def _find_missing(
         self, entries: list[ReplayEntry], source: ReplaySource, *, dry_run: bool
@@ -401,8 +403,6 @@ class Replay:
             size = await self._size_of_next_wave(events)
             wave, events = events[:size], events[size:]
             await self._check([listed.event for listed in wave])
-            if self.accepts_other_arguments:
-                await self._outbox.accept_other_arguments()
             await self._store_wave(wave)
 
     async def _size_of_next_wave(self, events: list[_ListedEvent]) -> int:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.protocol.json.values import unix_time_of
 from receiver.core.inbox.outcome import InvalidEvent, Premature
 from receiver.core.records.outbox.replayed import is_unchecked
-from receiver.core.records.outbox.states import OTHER_ARGUMENTS, RowState, is_derived, valid_time
+from receiver.core.records.outbox.states import RowState, is_derived, valid_time
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -56,7 +56,9 @@ def refuse_results_of_lost_orders(events: Iterable[Event], rows: KeyRows) -> dic
     written_at = {row.key: _unix_time(row.written_at) for row in rows.without_task}
     errors: dict[str, Exception] = {}
     for event in events:
-        if event.key is not None and is_derived(event.key):
+        if event.key in rows.set_aside:
+            errors[event.event_id] = InvalidEvent(FOR_OTHER_ARGUMENTS)
+        elif event.key is not None and is_derived(event.key):
             if error := _judge_derived(event, rows.derived.get(event.key), rows.changed):
                 errors[event.event_id] = error
         elif event.key in reused_keys:
@@ -69,8 +71,6 @@ def refuse_results_of_lost_orders(events: Iterable[Event], rows: KeyRows) -> dic
 def _judge_derived(event: Event, row: DerivedRow | None, changed: ChangedSpan | None) -> Exception | None:
     if row is None:
         return InvalidEvent(FOR_OTHER_ARGUMENTS) if changed and _may_follow(event, changed) else None
-    if row.reason == OTHER_ARGUMENTS:
-        return InvalidEvent(FOR_OTHER_ARGUMENTS)
     return Premature(_REPLAY_UNFINISHED) if row.state == RowState.REFUSED and is_unchecked(row.reason) else None
 
 

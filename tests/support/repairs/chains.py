@@ -71,8 +71,8 @@ class Shop:
         return dict(self.sql("SELECT operation_key, handler FROM receiver_outbox WHERE state = 'refused'"))
 
     def requests(self, keys):
-        rows = self.sql("SELECT operation_key, CAST(request AS CHAR) FROM receiver_outbox")
-        return [request for key, request in rows if key in keys]
+        rows = self.sql("SELECT operation_key, task_id FROM receiver_outbox")
+        return [bytes(self.scene.client.get_task(task_id).payload).decode() for key, task_id in rows if key in keys]
 
     def sell(self, dice):
         """Run some orders to their ends. Return a backup from a moment at which only some results were stored."""

@@ -45,6 +45,11 @@ _CHANGED_SPAN: Final = sql(
     f" AND reason = '{OTHER_ARGUMENTS}' AND (SELECT COUNT(DISTINCT operation_key) {_OF_KEYS}) < $count"
 )
 """This only searches if one of the keys has no row, which is rare outside of a replay."""
+EARLIER_RERUN: Final = sql(
+    f"SELECT 1 FROM receiver_outbox FORCE INDEX (by_state) WHERE state = '{RowState.REFUSED}'"  # noqa: S608 - a constant
+    " AND queue_id = $queue_id AND reason > $first AND reason < $own LIMIT 1"
+)
+"""The reason of a rerun ends with its task's id, and those sort by time."""
 _NOW: Final = sql("SELECT UTC_TIMESTAMP(6)")
 
 
@@ -86,6 +91,8 @@ class KeyRows(NamedTuple):
     without_task: list[RowWithoutTask]
     derived: dict[str, DerivedRow]
     changed: ChangedSpan | None
+    set_aside: set[str]
+    """The keys of the tasks that have other arguments, or another value, than before a restore."""
 
 
 def query_rows_without_task(queue_id: str, keys: Iterable[str | None]) -> list[BoundStatement]:
@@ -101,15 +108,17 @@ def parse_rows_without_task(answers: Sequence[Answer]) -> KeyRows | None:
     """A discarded row keeps its reason, so its key still counts as reused."""
     if not answers:
         return None
-    without_task, derived = [], {}
+    without_task, derived, set_aside = [], {}, set()
     for key, row_state, reason, written_at, task_id in answers[0].rows:
         is_reused = reason == KEY_REUSED or (reason or "").startswith(ErrorCode.IDEMPOTENCY_CONFLICT)
+        if reason == OTHER_ARGUMENTS:
+            set_aside.add(key)
         if is_derived(key):
             derived[key] = DerivedRow(row_state, reason)
         elif task_id is None and (is_reused or (row_state == RowState.WAITING and reason != MAY_EXIST)):
             without_task.append(RowWithoutTask(key, is_reused, written_at))
     spans = (ChangedSpan(task_id, until) for answer in answers[1:] for task_id, until in answer.rows if task_id)
-    return KeyRows(without_task, derived, next(spans, None))
+    return KeyRows(without_task, derived, next(spans, None), set_aside)
 
 
 async def read_states(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> dict[str, str]:

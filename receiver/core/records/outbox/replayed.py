@@ -18,6 +18,8 @@ UNKNOWN_TO_ORBIT: Final = "Orbit does not know its key, but the same work may ha
 NO_PERMISSION: Final = "the credential lacks tasks:read, so it is not known whether Orbit has its key"
 _RERUN_PREFIX: Final = "a restore has lost what once has written in task "
 """Begins the reason of a row that would run such a task again; see `receiver.receipts.lost_rows`."""
+DOUBTFUL_ARGUMENTS: Final = "; its arguments may name another row by now, so check them, and retry it by its key"
+"""Ends the reason of such a row if an earlier task is unsettled, which may have given it an id."""
 
 
 def rerun_reason(task_id: str) -> str:

@@ -51,6 +51,16 @@ HOLD: Final = sql(
     f" AND state NOT IN ('{RowState.SUBMITTED}', '{RowState.DISCARDED}')"
 )
 """Set aside the rows whose tasks Orbit has with other arguments."""
+HOLD_RESULT_TEXT: Final = (
+    "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, state,"
+    " reason, task_id, created_at, due_at) VALUES (%(key)s, %(queue_id)s, %(handler)s, '', 0, '',"
+    f" '{RowState.REFUSED}', '{OTHER_ARGUMENTS}', %(task_id)s, UTC_TIMESTAMP(6), UTC_TIMESTAMP(6)) AS new"
+    " ON DUPLICATE KEY UPDATE state = new.state, reason = new.reason, task_id = new.task_id, due_at = new.due_at"
+)
+"""Set aside a task that has returned another value in a replay, like one with other arguments."""
+REPLACE_REASON: Final = sql(
+    f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = $reason {WHERE_KEYS} AND state = '{RowState.REFUSED}'"
+)
 
 # An operator decides, with a command or on the dashboard.
 

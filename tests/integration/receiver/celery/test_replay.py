@@ -142,4 +142,7 @@ async def test_no_step_pays_the_order_that_has_got_its_number(shop, change_key):
     assert (replay.code, before.code) == (1, 1)
     keys = found.objects[0]["outbox_changed_keys"]
     assert len(keys) == 20
-    assert all(f"{key} (celery.announce for orders.create_numbered)" in str(before.said) for key in keys)
+    assert all(f"{key} (orders.create_numbered)" in str(before.said) for key in keys)
+
+    await ran("outbox retry --all", variables=shop.variables)
+    assert not await shop.sql("SELECT 1 FROM receiver_outbox WHERE state = 'waiting'")
