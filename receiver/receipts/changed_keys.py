@@ -29,6 +29,8 @@ _standard_log: Final = getLogger("receiver.once")
 
 def advice_for_separate_work(committed: str | None) -> str:
     """Return how a call can run after this function without a key has committed."""
+    if committed is None:
+        return "resolve the task, whose whole function has committed, and send the other work as a new task"
     name = short_name(committed)
     return f"let the task call {name} first, or decorate it with @once and give the other its own name and a key="
 

@@ -139,7 +139,7 @@ class Run:
             REPLAYED_TASK.reset(token)
 
     def stop_for_review(self, place: str) -> BaseException:
-        """Record AmbiguousCall on the attempt, and return it. `observe.tasks.causes` parses the `place`."""
+        """Record AmbiguousCall on the attempt, and return it. `observe.causes` parses the `place`."""
         return self.attempt.record_stop(type("AmbiguousCall", (NeedsReview,), {"place": place}))
 
     def own_connections(self) -> OwnConnections:

@@ -22,6 +22,8 @@ ARGUMENT = "a-customers-secret"
 ALARMS = {"events missing", "events lost for good", "missing events not checked", "old tasks not removed"}
 BY_PERIOD = {"orbit_task_sums", "orbit_sum_watermarks"}
 """They get their first rows after a minute, and then one for each period of the last day."""
+BY_OWN_RULE = {"orbit_kept_keys", "receiver_revocations"}
+"""Whatever the retention, the digests of keys stay for ever, and revocations for 30 days."""
 LAST_FEW = {"orbit_removed_deliveries": 400}
 """It has the last hundred, and those that were acknowledged together with the first of them."""
 
@@ -119,7 +121,7 @@ async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load)
     await shift()
 
     allowed = sizes[0] | LAST_FEW
-    assert {name for name, size in sizes[1].items() if size > allowed.get(name, 0)} <= BY_PERIOD, sizes
+    assert {name for name, size in sizes[1].items() if size > allowed.get(name, 0)} <= BY_PERIOD | BY_OWN_RULE, sizes
     assert sorted(int(number) for number, _ in await embedded.notes()) == list(range(load.sent))
     assert [line for line in log if line["message"] in ALARMS] == []
 
