@@ -23,7 +23,7 @@ def timed(order: dict) -> dict:
 
 
 @timed.on_success
-def note_delay(tx, event, order):
+def note_delay(tx, event, order: dict):
     if order["counts"]:
         tx.execute(COUNT)
     waited = {"number": order["number"], "seconds": time.time() - order["sent_at"]}
@@ -36,7 +36,7 @@ def holding() -> None:
 
 
 @holding.on_success
-def hold(tx, event, _):
+def hold(tx, event):
     """Lock the row, leave a file that is named after this process, and wait for the file `open`."""
     folder = Path(os.environ[FOLDER_VARIABLE])
     tx.execute(COUNT)
