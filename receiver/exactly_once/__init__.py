@@ -10,6 +10,7 @@ link                the connection as the function gets it, which it cannot comm
 parameters          no I/O: writes the parameters that a driver cannot
 origins             no I/O: the keys of the tasks that the function sends
 first_value         in a replay, holds a result if the function returns another value than before
+stale_arguments     after a replay, stops a task whose arguments may name another row
 resubmission        submits a task again that an earlier release has only handed back
 records/            the SQL
 previous_release    keeps a worker of 0.14.0 from running a task that has committed

@@ -21,7 +21,7 @@ from receiver.core.handler.origin import ORIGIN
 from receiver.core.handler.watch import checking_statements
 from receiver.core.settings import load_mistakes
 from receiver.django.installed import is_django_app_configured, is_django_set_up
-from receiver.exactly_once import connections, first_value, previous_release
+from receiver.exactly_once import connections, first_value, previous_release, stale_arguments
 from receiver.exactly_once.link import Link
 from receiver.exactly_once.origins import origin_of
 from receiver.exactly_once.transaction import TaskTransaction, await_with_tx, call_with_tx
@@ -50,6 +50,7 @@ def call_once(function: Callable[..., Any], call: Callable[[Any], Any], *, is_as
     def in_transaction(*passed: object) -> Any:
         origin.task_counters.clear()  # `once` repeats the call after a deadlock
         with _open_tx(choice, passed, is_async=is_async) as tx:
+            stale_arguments.stop_if_stale(tx, run)
             previous_release.mark_as_committed(tx, run)
             value = async_to_sync(await_with_tx)(tx, call) if is_async else call_with_tx(tx, call)
             first_value.hold_result_if_it_differs(tx, value)

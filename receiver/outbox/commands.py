@@ -37,8 +37,9 @@ if TYPE_CHECKING:
 
 _OPEN_STATES: Final = (RowState.REFUSED, RowState.WAITING)
 _SKIPPED: Final = (
-    "skipped {keys}: Orbit has earlier tasks with these keys, and a retry accepts those in place of the new work."
-    " Read `receiver outbox list`, and decide about each by its key"
+    "skipped {keys}: Orbit has earlier tasks with these keys, and a retry accepts those in place of the new work; or"
+    " they are reruns whose arguments may name other rows. Read `receiver outbox list`, and decide about each"
+    " by its key"
 )
 _CANNOT_START_CHORD: Final = (
     "{key} is the callback of a chord, which needs the values of all members. Repeat those that have failed with"

@@ -32,6 +32,10 @@ _MEANINGS: Final = {
     "KEY_MISSING": _NO_KEY,
     "MESSAGE_MISSING": "A restore has lost its arguments.",
     "ENDED_BEFORE": "It had already ended like this before Orbit was restored, so it has not run again.",
+    "StaleArguments": (
+        "A replay has given this task, or possibly an earlier step, other values than before, so its arguments may name"
+        " another row. It has not run. If they are still right, retry it. Otherwise, resolve it, and send a new task."
+    ),
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
     "SIGKILL": "Its process was killed, usually for lack of memory.",
 }

@@ -63,26 +63,27 @@ def refuse_results_of_lost_orders(events: Iterable[Event], rows: KeyRows) -> dic
                 errors[event.event_id] = error
         elif event.key in reused_keys:
             errors[event.event_id] = InvalidEvent(_REUSED)
-        elif event.key in written_at and _submitted_at(event) + CLOCK_SKEW_S < written_at[event.key]:
+        elif event.key in written_at and unix_time_of(_first_id(event)) + CLOCK_SKEW_S < written_at[event.key]:
             errors[event.event_id] = Premature(_NOT_COMPARED)
     return errors
 
 
 def _judge_derived(event: Event, row: DerivedRow | None, changed: ChangedSpan | None) -> Exception | None:
     if row is None:
-        return InvalidEvent(FOR_OTHER_ARGUMENTS) if changed and _may_follow(event, changed) else None
+        return InvalidEvent(FOR_OTHER_ARGUMENTS) if changed and may_follow(_first_id(event), changed) else None
     return Premature(_REPLAY_UNFINISHED) if row.state == RowState.REFUSED and is_unchecked(row.reason) else None
 
 
-def _may_follow(event: Event, changed: ChangedSpan) -> bool:
+def may_follow(task_id: str, changed: ChangedSpan) -> bool:
+    """Whether a task with a derived key and without a row may be a later step of one that was set aside."""
     earliest, latest = unix_time_of(changed.first_task_id), _unix_time(changed.until)
-    return earliest - CLOCK_SKEW_S <= _submitted_at(event) <= latest + CLOCK_SKEW_S
+    return earliest - CLOCK_SKEW_S <= unix_time_of(task_id) <= latest + CLOCK_SKEW_S
 
 
 def _unix_time(value: datetime | str) -> float:
     return valid_time(value).replace(tzinfo=UTC).timestamp()
 
 
-def _submitted_at(event: Event) -> float:
+def _first_id(event: Event) -> str:
     """A manual retry has the key of the task that it repeats."""
-    return unix_time_of(event.first_task_id or event.retry_of or event.task_id)
+    return event.first_task_id or event.retry_of or event.task_id

@@ -16,6 +16,7 @@ import pytest
 
 import orbit.sdk
 import orbit.sdk.testing
+from orbit.protocol.session.body import Items, Member
 from orbit.protocol.worker.frames import Description
 from orbit.sdk import OrbitError, errors
 from orbit.sdk.events.handling import SetHandler
@@ -160,8 +161,8 @@ def test_whatever_a_public_name_takes_or_gives_is_public_too() -> None:
     met = {one for thing in public | testing for one in said(thing)}
     assert len(met) > 40
     # The SDK alone opens channels, and makes the context that a handler is given. Only the receiver takes sets, and
-    # only the runner describes its worker.
-    assert met - public - testing == {Channel, Call, Changes, SetHandler, Description}
+    # only the runner describes its worker. `Items` and `Member` only say how a field is sent.
+    assert met - public - testing == {Channel, Call, Changes, SetHandler, Description, Items, Member}
 
 
 def test_every_error_of_the_sdk_is_public() -> None:

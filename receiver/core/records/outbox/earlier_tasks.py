@@ -39,10 +39,17 @@ _OF_KEYS: Final = (
     "FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '')"
 )
 _ROWS: Final = sql(f"SELECT operation_key, state, reason, created_at, task_id {_OF_KEYS}")
-_CHANGED_SPAN: Final = sql(
+_SPAN: Final = (
     "SELECT MIN(task_id), MAX(due_at) FROM receiver_outbox FORCE INDEX (by_state)"  # noqa: S608 - only constants
-    f" WHERE state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') AND queue_id IN ($queue_id, '')"
-    f" AND reason = '{OTHER_ARGUMENTS}' AND (SELECT COUNT(DISTINCT operation_key) {_OF_KEYS}) < $count"
+    f" WHERE state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') AND reason = '{OTHER_ARGUMENTS}'"
+)
+REASONS_TEXT: Final = (
+    "SELECT reason FROM receiver_outbox FORCE INDEX (PRIMARY)"
+    " WHERE operation_key = %(key)s AND queue_id IN (%(queue_id)s, '')"
+)
+CHANGED_SPAN_TEXT: Final = f"{_SPAN} AND queue_id IN (%(queue_id)s, '')"
+_CHANGED_SPAN: Final = sql(
+    f"{_SPAN} AND queue_id IN ($queue_id, '') AND (SELECT COUNT(DISTINCT operation_key) {_OF_KEYS}) < $count"
 )
 """This only searches if one of the keys has no row, which is rare outside of a replay."""
 EARLIER_RERUN: Final = sql(

@@ -27,8 +27,8 @@ class Orders:
         return await named_rows(self._platform, query, self._queue_id)
 
     @asynccontextmanager
-    async def working(self):
-        async with ReceiverProcess("work", variables=self.variables) as process:
+    async def working(self, *options):
+        async with ReceiverProcess("work", *options, variables=self.variables) as process:
             await process.logged(message("working"))
             yield
 
@@ -126,6 +126,22 @@ async def test_a_bonus_that_the_other_half_sends_in_the_replay_waits_for_a_perso
     before, _, after = await ran("status", "outbox discard --all", "status", variables=shop.variables)
     assert (before.code, after.code) == (1, 0)
     assert all(row["operation_key"] in str(before.said) for row in held)
+
+
+async def test_a_step_that_has_yet_to_run_stops_if_its_order_has_got_another_number(shop):
+    steps = chain(orders.create_numbered.s("order"), orders.pay_numbered.s(100).set(queue="later"))
+    await to_thread(steps.delay)
+    acknowledged = "SELECT 1 FROM deliveries JOIN events e USING (event_id) WHERE e.queue_id = %s AND state = 'ACKED'"
+    async with shop.working("--queues=celery"):
+        await eventually(lambda: shop.in_orbit(acknowledged))
+        await eventually(lambda: shop.in_orbit("SELECT 1 FROM tasks WHERE queue_id = %s"), lambda rows: len(rows) == 2)
+
+    await shop.lose("orders")
+    await shop.sql("INSERT INTO orders (id, name) VALUES (1, 'stranger')")
+    await ran("replay --missing", variables=shop.variables)
+    async with shop.working("--queues=celery,later"):
+        await eventually(lambda: shop.in_orbit("SELECT 1 FROM tasks WHERE queue_id = %s AND state = 'NEEDS_REVIEW'"))
+    assert await shop.column("paid") == {"stranger": 0, "order": 0}
 
 
 async def test_no_step_pays_the_order_that_has_got_its_number(shop, change_key):

@@ -26,7 +26,7 @@ def timed(order: dict) -> dict:
 def note_delay(tx, event, order: dict):
     if order["counts"]:
         tx.execute(COUNT)
-    waited = {"number": order["number"], "seconds": time.time() - order["sent_at"]}
+    waited = {"number": order["number"], "seconds": time.time() - float(order["sent_at"])}
     tx.execute("INSERT INTO waits VALUES (:number, :seconds)", waited)
 
 
