@@ -108,8 +108,8 @@ class App(Router, WorkerRunner):
         self._registry.wanted = self._serves_capability
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
-        self.replay_handlers: dict[Capability, RegisteredHandler] = {}
-        """What a replay may call to write a task's lost rows again. Not for applications."""
+        self.replay_handlers: dict[Capability, Callable[[bytes], RegisteredHandler | None]] = {}
+        """For a payload, each returns what a replay can call to write its lost rows again. Not for applications."""
         self._resubmissions: dict[tuple[str | None, str], UserFunction] = {}
         """The result functions for hand-backs, by name and versions."""
         self.has_exactly_once = False
@@ -221,9 +221,9 @@ class App(Router, WorkerRunner):
             self.add_handler(handler, task.queue_name)
             capability = handler.capability
             if task.exactly_once:
-                self.replay_handlers[capability] = handler
+                self.replay_handlers[capability] = lambda _: handler
             # Also without the option, which a deploy may have removed since the task was handed back.
-            resubmit = partial(exactly_once.resubmit, self.replay_handlers.get(capability), task._defaults)  # noqa: SLF001
+            resubmit = partial(exactly_once.resubmit, handler if task.exactly_once else None, task._defaults)  # noqa: SLF001
             versions = f"{capability.handler_version} {capability.payload_version}"
             self.add_resubmission(name, versions, UserFunction(resubmit))
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import Future
-from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.process.loop import run
 from orbit.runtime.progress import WATCHED_TASKS
@@ -18,20 +18,28 @@ from orbit.sdk import OrbitClient
 from orbit.sdk.runner.program import serve_until
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Callable
 
     from orbit.sdk import WorkerRunner
     from receiver.core.settings import Settings
 
+_LOOK_EVERY_S: Final = 0.2
+
 
 @asynccontextmanager
 async def running_worker(
-    runner: WorkerRunner, settings: Settings, shutdown: Shutdown, drain_s: float
+    runner: WorkerRunner,
+    settings: Settings,
+    shutdown: Shutdown,
+    drain_s: float,
+    must_wait: Callable[[], bool] = lambda: False,
 ) -> AsyncIterator[None]:
     """Run the worker until `shutdown`. Leaving the context waits for its drain, and raises the error that ended it.
 
     If either the worker or the receiver ends, the other one drains too, so that a supervisor restarts the whole
     process. If leaving is cancelled, the thread drains by itself.
+
+    The worker only starts once `must_wait` is false. That is called in its thread.
     """
     drain_requested: Future[None] = Future()
     stop_requested: Future[None] = Future()
@@ -45,6 +53,9 @@ async def running_worker(
         worker_shutdown = Shutdown()
         for future, event in ((drain_requested, worker_shutdown.drain), (stop_requested, worker_shutdown.hard)):
             asyncio.wrap_future(future).add_done_callback(lambda _, event=event: event.set())  # type: ignore[misc]
+        while must_wait() and not worker_shutdown.drain.is_set():
+            with suppress(TimeoutError):
+                await asyncio.wait_for(worker_shutdown.drain.wait(), _LOOK_EVERY_S)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await serve_until(runner, client, worker_shutdown, drain_s)
 

@@ -38,4 +38,4 @@ def stop_if_stale(tx: TaskTransaction, run: Run) -> None:
         span = ChangedSpan(*tx.connection.exec_driver_sql(CHANGED_SPAN_TEXT, row).one())
         is_stale = bool(span.first_task_id) and may_follow(context.task_id, span)
     if is_stale:
-        raise run.attempt.record_stop(StaleArguments())
+        raise run.attempt.record_stop(StaleArguments)

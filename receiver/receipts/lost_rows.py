@@ -93,7 +93,8 @@ class LostRows:
         capability = Capability(
             handler=task.handler, handler_version=task.handler_version, payload_version=task.payload_version
         )
-        handler: RegisteredHandler | None = self._app.replay_handlers.get(capability)
+        find = self._app.replay_handlers.get(capability)
+        handler: RegisteredHandler | None = None if find is None else find(bytes(task.payload))
         return handler
 
     async def _has_doubtful_arguments(self, event: Event) -> bool:

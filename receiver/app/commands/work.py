@@ -252,10 +252,15 @@ async def _run_worker_and_receiver(
         gate_of(app).has_blocked = lambda: relay.has_blocked
         monitor.hangs.worker_stall = lambda: app.health.stalled
         banner.show(settings)
+
+        def awaits_replay() -> bool:
+            """A replay writes the lost rows of `exactly_once` tasks again, and no newer task may overtake them."""
+            return app.has_exactly_once and not settings.embedded and monitor.loss.holds_back is not None
+
         async with AsyncExitStack() as stack:
             if celery_worker is not None:
                 await stack.enter_async_context(celery_worker.serving(shutdown, settings, monitor.lanes))
-            await stack.enter_async_context(running_worker(app, settings, shutdown, drain_s))
+            await stack.enter_async_context(running_worker(app, settings, shutdown, drain_s, awaits_replay))
             await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=monitor.hangs.restart_reason))
             yield
 

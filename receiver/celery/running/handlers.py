@@ -93,6 +93,13 @@ class Handlers:
             collector = OutcomeCollector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
             return run_and_attach_outcome(work, collector, headers, context, keeps_value=keeps_value)
 
+    def can_repeat(self, payload: bytes) -> bool:
+        """Whether a message can be read, and calls a task with `exactly_once`."""
+        try:
+            return find_exactly_once_task(self._celery, self._parse_message(Raw(payload))) is not None
+        except WorkerFailure:
+            return False
+
     def repeat(self, payload: Raw, context: TaskContext) -> None:
         """In a replay, call the function of a message again if it has `exactly_once`, and otherwise do nothing."""
         message = self._parse_message(payload)

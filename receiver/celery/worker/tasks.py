@@ -142,7 +142,9 @@ class TaskRegistrar:
         in_replay = register(self._handlers.repeat, name, version, PAYLOAD_VERSION)
 
         def add(handler: RegisteredHandler) -> None:
-            self._app.replay_handlers[handler.capability] = handler
+            self._app.replay_handlers[handler.capability] = lambda payload: (
+                handler if self._handlers.can_repeat(payload) else None
+            )
 
         add(in_replay)
         self._app.for_each_key(lambda key_id: add(handler_for_key(in_replay, key_id)))

@@ -128,6 +128,21 @@ async def test_a_bonus_that_the_other_half_sends_in_the_replay_waits_for_a_perso
     assert all(row["operation_key"] in str(before.said) for row in held)
 
 
+async def test_a_worker_that_starts_before_the_replay_lets_no_task_overtake_a_lost_one(shop):
+    await to_thread(orders.create.delay, "order")
+    async with shop.working():
+        await shop.until_idle()
+    await shop.lose("orders")
+
+    await to_thread(orders.pay.delay, "order")
+    async with ReceiverProcess("work", variables=shop.variables) as process:
+        await process.logged(message("waiting for a replay"))
+        await process.logged(message("tasks submitted"))
+        (replay,) = await ran("replay --missing", variables=shop.variables)
+        await shop.until_idle()
+    assert (replay.code, await shop.column("state")) == (0, {"order": "paid"})
+
+
 async def test_a_step_that_has_yet_to_run_stops_if_its_order_has_got_another_number(shop):
     steps = chain(orders.create_numbered.s("order"), orders.pay_numbered.s(100).set(queue="later"))
     await to_thread(steps.delay)
