@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 class StaleArguments(NeedsReview):
     """`receiver.core.observe.causes` explains it by this name."""
 
+    place = "its start, after a replay,"
+
 
 def stop_if_stale(tx: TaskTransaction, run: Run) -> None:
     """Raises StaleArguments, unless an operator has asked for this run. A replay makes its own check."""
