@@ -37,7 +37,7 @@ _CALLED_TASK: Final[ContextVar[Any]] = ContextVar("receiver_celery_exactly_once"
 """The task that the running message calls, by itself or through a map. Any other call is that of a plain function."""
 _IS_IN_FUNCTION: Final = ContextVar("receiver_celery_in_exactly_once", default=False)
 _REPLACEMENT: Final[ContextVar[Any]] = ContextVar("receiver_celery_replacement", default=None)
-"""What the running function has passed to `replace`. It may catch that Ignore, and later raise another."""
+"""What the running function has passed to `replace`. That counts even if it catches the Ignore."""
 _prepared_tasks: Final[WeakSet[Any]] = WeakSet()
 
 
@@ -67,7 +67,8 @@ def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., 
         def call(tx: object) -> object:
             token = _REPLACEMENT.set(None)
             try:
-                return function(*args, **kwargs, **({"tx": tx} if has_tx else {}))
+                value = function(*args, **kwargs, **({"tx": tx} if has_tx else {}))
+                return value if _REPLACEMENT.get() is None else {_IGNORED: _REPLACEMENT.get()}
             except Ignore:  # such a task commits
                 return {_IGNORED: _REPLACEMENT.get()}
             finally:

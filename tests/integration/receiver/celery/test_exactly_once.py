@@ -231,9 +231,10 @@ async def test_a_task_that_rejects_itself_is_rolled_back_and_runs_again_without_
 
 
 @BACKENDS
-async def test_ignore_and_replace_commit(jobs, shop):
+@pytest.mark.parametrize("replace", ["replace", "replace and catch"])
+async def test_ignore_and_replace_commit(jobs, shop, replace):
     ignored = await to_thread(chain(jobs.pay.s("a", "ignore"), jobs.record.s()))
-    replaced = await to_thread(chain(jobs.pay.s("b", "replace"), jobs.record.s()))
+    replaced = await to_thread(chain(jobs.pay.s("b", replace), jobs.record.s()))
     assert await run(jobs, shop) == ["SUCCEEDED"] * 4
     assert await said(shop) == ["pay a", "pay b", "record b", "replacement b"]
     assert await outcomes(ignored.parent, replaced) == [("PENDING", None), ("SUCCESS", "b")]

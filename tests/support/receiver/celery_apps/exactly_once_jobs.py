@@ -7,6 +7,7 @@ CELERY_ONCE_BACKEND can name another result backend.
 import os
 import signal
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -96,6 +97,9 @@ def pay(self, name, then="return", tx=None):
         raise Ignore
     if then == "replace":
         return self.replace(record.s(name, "replacement"))
+    if then == "replace and catch":
+        with suppress(Ignore):
+            self.replace(record.s(name, "replacement"))
     if then == "die":
         die_once(name)
     return name
