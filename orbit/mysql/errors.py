@@ -216,7 +216,7 @@ TABLE: Final[Mapping[Stage, Mapping[int, Kind]]] = MappingProxyType(
 _CLIENT_ERRORS: Final = range(2000, 3000)
 """The client itself uses these for connection errors."""
 
-BUDGET_SPENT: Final = "the budget was spent"
+BUDGET_SPENT: Final = "the transaction has timed out"
 
 # The server closes the connection after these errors, although they are not connection errors.
 _CLOSES_CONNECTION: Final = frozenset({PACKET_TOO_LARGE})

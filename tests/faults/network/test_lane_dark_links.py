@@ -142,7 +142,7 @@ async def test_in_the_rollback_of_a_spent_budget(lane_db: LaneDatabase) -> None:
         stuck = asyncio.Event()
         await lane.open()
         async with timing_out(BUDGET_S, after=stuck), timing_out(TIMES.cleanup_s, after=armed):
-            with pytest.raises(NotCommitted, match="the budget was spent"):
+            with pytest.raises(NotCommitted, match="the transaction has timed out"):
                 await lane.run(work, budget_s=BUDGET_S)
         assert armed.fired
         assert lane.tally.dropped == 1

@@ -45,7 +45,7 @@ async def test_a_spent_budget_takes_back_what_was_done(lane_db: LaneDatabase) ->
     task = asyncio.create_task(lane.run(work, budget_s=LONG_S))
     await gate.reached()
     await time_out(LONG_S)
-    with pytest.raises(NotCommitted, match="the budget was spent") as caught:
+    with pytest.raises(NotCommitted, match="the transaction has timed out") as caught:
         await settled(task)
     assert (caught.value.errno, caught.value.kind, caught.value.stage) == (None, Kind.RETRY, Stage.WORKING)
     assert await lane.read(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
@@ -55,7 +55,7 @@ async def test_a_spent_budget_takes_back_what_was_done(lane_db: LaneDatabase) ->
 @pytest.mark.parametrize("budget_s", [0.0, -1.0])
 async def test_without_a_budget_nothing_is_started(lane_db: LaneDatabase, budget_s: float) -> None:
     lane = lane_db.lane()
-    with pytest.raises(NotCommitted, match="the budget was spent") as caught:
+    with pytest.raises(NotCommitted, match="the transaction has timed out") as caught:
         await lane.run(inserting("a"), budget_s=budget_s)
     assert (caught.value.kind, caught.value.stage) == (Kind.RETRY, Stage.OPENING)
     assert lane.tally == Tally(not_committed=1)
@@ -74,7 +74,7 @@ async def test_commit_is_not_started_when_the_budget_is_spent(
         except asyncio.CancelledError:
             return  # swallows the deadline
 
-    with pytest.raises(NotCommitted, match="the budget was spent") as caught:
+    with pytest.raises(NotCommitted, match="the transaction has timed out") as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind is Kind.RETRY
     assert await lane_db.ids() == []
@@ -113,7 +113,7 @@ async def test_a_statement_that_takes_too_long_ends_in_time(lane_db: LaneDatabas
         await settled(waiting)
     gate.open()
     await settled(held)
-    reason = "no answer in time" if limit == "statement_s" else "the budget was spent"
+    reason = "no answer in time" if limit == "statement_s" else "the transaction has timed out"
     assert (caught.value.errno, caught.value.kind, caught.value.reason) == (None, Kind.RECONNECT, reason)
     assert lane.tally == Tally(not_committed=1, opened=1, dropped=1)
     assert "mine" not in await lane_db.ids()
