@@ -205,6 +205,8 @@ async def test_a_dump_is_loaded_into_an_empty_database_with_another_name(site, m
     other.variables = site.variables | other.variables
     async with loading(other.dsn, backup) as load:
         await load.finish()
+    code, said = await ran(other, "bind")
+    assert code == 0, said
     async with other.working(app=APP) as worker:
         await assert_each_once(other, worker)
 

@@ -74,6 +74,8 @@ async def test_a_dump_from_8_0_runs_on_8_4_and_each_step_takes_effect_once(old_s
     assert await asyncio.to_thread(dump, new.admin) == rows
     assert await new.sql(INDEXES) == await fresh.sql(INDEXES)
 
+    code, said = await ran(new, "bind")  # the database has another name
+    assert code == 0, said
     async with new.working(app=APP):
         await until_idle(new)
         code, said = await ran(new, "status")
