@@ -85,6 +85,7 @@ class Site:
         assert "error: unexpected" not in ended.output, f"{command}: {ended.output}"
         return ended
 
+    @property
     def may_have_died(self):
         """Whether a process may have been killed in the middle of this step."""
         return self.switch("crash").exists() or self.slip.has_killed
