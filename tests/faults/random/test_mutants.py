@@ -203,8 +203,13 @@ async def start(
         async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
             through = receiver.dsns.run.with_host("127.0.0.1", proxy.port)
             variables = receiver_variables(
-                tmp_path, url=node.base_url, credentials=credentials, dsn=through, subscription_id=subscription_id
+                tmp_path,
+                url=node.base_url,
+                credentials=credentials,
+                dsn=receiver.dsns.run,
+                subscription_id=subscription_id,
             )
+            variables["STORE_DSN"] = through.render()
             async with ReceiverProcess(name, variables=variables, module=MODULE) as process:
                 await process.logged(message("consuming"))
                 subject = Subject(receiver, proxy, api, platform_dsn, subscription_id, process)

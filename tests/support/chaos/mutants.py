@@ -2,6 +2,7 @@
 
 `HandWritten` is a plain store with PyMySQL, independent of ours, and it is right. Each subclass has one mistake.
 Its transactions have no time limit of their own: SIGUSR1 lets those that are running miss it.
+They use STORE_DSN, so that a fault on that way cannot hit one of the receiver's other transactions.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ class HandWritten(Store):
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
-        self._dsn = load_dsn(os.environ)
+        self._dsn = load_dsn({"ORBIT_RECEIVER_DSN": os.environ["STORE_DSN"]})
 
     async def apply_batch(self, events, deadline, calls):
         verdicts = []
