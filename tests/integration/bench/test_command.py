@@ -14,7 +14,7 @@ from bench.benchmarks import ordinary_day, reading
 from bench.benchmarks.shared_rows import CASES
 from bench.harness.figures import SHARE
 from bench.report import read, table
-from tests.compat.releases import RELEASES
+from tests.compat.releases import NEWEST
 from tests.support.checkout import ROOT
 
 if TYPE_CHECKING:
@@ -54,12 +54,11 @@ def test_a_trial_prints_a_line_a_comparison_and_saves_what_it_saw(mysql: MySQLSe
 
 
 def test_a_release_can_take_the_place_of_the_reference_in_a_chosen_case(tmp_path: Path) -> None:
-    *_, newest = RELEASES
-    (line,) = bench("django_handler", f"--against={newest}", "--cases=ORM", f"--results={tmp_path}")
+    (line,) = bench("django_handler", f"--against={NEWEST}", "--cases=ORM", f"--results={tmp_path}")
     assert line["case"] == "ORM"
-    assert line["reference_name"].startswith(f"receiver at {newest[:7]}")
+    assert line["reference_name"].startswith(f"receiver at {NEWEST[:7]}")
     assert line["reference"] > 0
-    assert len(list(tmp_path.glob(f"django_handler-against-{newest[:7]}*.json"))) == 1
+    assert len(list(tmp_path.glob(f"django_handler-against-{NEWEST[:7]}*.json"))) == 1
 
 
 def test_pipeline_has_the_rate_of_both_kinds_of_handler_and_the_time_of_a_single_result():
