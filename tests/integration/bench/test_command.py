@@ -83,10 +83,10 @@ def test_reading_passes_its_audit_in_each_way():
 
 @pytest.mark.timeout(600)  # it sets up two systems
 def test_a_release_can_stand_beside_the_reference(tmp_path: Path) -> None:
-    bench("shared_rows", "--beside=2e6f1b38", "--cases=busy rows", f"--results={tmp_path}")
+    bench("shared_rows", f"--beside={NEWEST}", "--cases=busy rows", f"--results={tmp_path}")
     ours, plain, old = (row.split(" | ")[1] for row in table(read(tmp_path)["shared_rows"]).splitlines()[2:])
     assert (ours, plain) == ("receiver", "SQLAlchemy")
-    assert old.startswith("receiver at 2e6f1b3")
+    assert old.startswith(f"receiver at {NEWEST[:7]}")
 
 
 @pytest.mark.timeout(600)  # each side may wait for the leases of a killed process

@@ -3,6 +3,7 @@
 import json
 import os
 import time
+from contextvars import Context
 from functools import cache
 from uuid import uuid4
 
@@ -104,7 +105,8 @@ def _is_repaired(name):
 def _repairs_itself(name):
     """Return True for a step's first call. A rollback does not take that back."""
     is_first = not _is_repaired(name)
-    _sql("INSERT IGNORE INTO repaired VALUES (:step)", step=name)
+    # In an empty context, because the task would refuse this write through another connection.
+    Context().run(_sql, "INSERT IGNORE INTO repaired VALUES (:step)", step=name)
     return is_first
 
 
