@@ -247,6 +247,7 @@ async def test_a_past_that_cannot_be_read_to_its_end_is_an_error(tmp_path: Path,
     """Attempts and events are there, and then the platform's database is not."""
     answers = {
         "f" * 32: (200, TASK),
+        "permissions": (200, {"permissions": ["tasks:manage", "tasks:read"], "version": VERSION}),
         "attempts": (200, {"attempts": []}),
         "events": (200, {"events": [{"event_type": "task.submitted"}]}),
         "audit": (503, {"code": "UNAVAILABLE", "message": "try again", "request_id": "f" * 32}),
@@ -268,7 +269,7 @@ async def test_a_past_that_cannot_be_read_to_its_end_is_an_error(tmp_path: Path,
         orbit = Shell(tmp_path, f"http://127.0.0.1:{port}", credentials)
         history = await orbit("task", "history", "f" * 32)
 
-    assert (history.code, history.out) == (1, "record=event event_type=task.submitted\n")
+    assert (history.code, history.out) == (1, "record=event event_type=task.submitted\n"), history.err
     assert history.err == f"error: HTTP 503 UNAVAILABLE request_id={'f' * 32}: try again\n"
 
 
