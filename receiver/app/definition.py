@@ -175,10 +175,11 @@ class App(Router, WorkerRunner):
     def _group_of(self, capability: Capability) -> str | None:
         """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.
 
-        Only Celery's queues are such groups. For all other tasks, `queue_name` only says which workers take them.
+        Celery's queues are such groups, and so are those of `exactly_once` tasks. For all other tasks, `queue_name`
+        only says which workers take them.
         """
-        is_celery = capability.payload_version == CELERY_PAYLOAD_VERSION
-        return self._queue_by_capability.get(capability) if is_celery else None
+        takes_turns = capability.payload_version == CELERY_PAYLOAD_VERSION or capability in self.replay_handlers
+        return self._queue_by_capability.get(capability) if takes_turns else None
 
     @property
     def handlers(self) -> Mapping[Capability, RegisteredHandler]:

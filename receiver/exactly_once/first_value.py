@@ -24,12 +24,15 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.exactly_once.transaction import TaskTransaction
 
+IGNORED: Final = "$ignored"
+"""The value of a Celery task that has raised Ignore is a dict with only this key. It has the replacement, or None."""
+
 _LIMITS: Final = Limits()
 
 
 def hold_result_if_it_differs(tx: TaskTransaction, value: object) -> None:
     """Call it before the COMMIT. Outside of a replay, it does nothing."""
-    if (event := LOST_SUCCESS.get()) is None or value is None or _shows(event, value):
+    if (event := LOST_SUCCESS.get()) is None or value is None or _is_only_ignored(value) or _shows(event, value):
         return
     if event.key is None:
         raise RuntimeError("the task returns another value than before the restore, and has no key to hold its result")
@@ -44,6 +47,10 @@ def digest_of(value: object) -> dict[str, str] | None:
     except (TooLarge, Unfit):
         return None
     return None if text is None else {"value_sha256": hashlib.sha256(text.encode()).hexdigest()}
+
+
+def _is_only_ignored(value: object) -> bool:
+    return type(value) is dict and value.keys() == {IGNORED} and value[IGNORED] is None
 
 
 def _shows(event: Event, value: object) -> bool:

@@ -20,6 +20,7 @@ from receiver.celery.tracer import awaiting, errbacks, receipts
 from receiver.celery.tracer.run import TracedRun
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.exactly_once.first_value import IGNORED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -27,8 +28,6 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import TaskContext
     from receiver.celery.messages.conversion import Message
 
-_IGNORED: Final = "$ignored"
-"""The receipt of a task that has raised Ignore has a dict with only this key. Its value is the replacement, or None."""
 _ASYNC_MESSAGE: Final = (
     "a task of Celery with exactly_once cannot be async: replace the option with @once(session=...), or use a plain def"
 )
@@ -68,9 +67,9 @@ def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., 
             token = _REPLACEMENT.set(None)
             try:
                 value = function(*args, **kwargs, **({"tx": tx} if has_tx else {}))
-                return value if _REPLACEMENT.get() is None else {_IGNORED: _REPLACEMENT.get()}
+                return value if _REPLACEMENT.get() is None else {IGNORED: _REPLACEMENT.get()}
             except Ignore:  # such a task commits
-                return {_IGNORED: _REPLACEMENT.get()}
+                return {IGNORED: _REPLACEMENT.get()}
             finally:
                 _REPLACEMENT.reset(token)
 
@@ -116,11 +115,11 @@ def _replace_after_commit(task: Any, signature: Any) -> object:
 
 def _value_of(task: Any, committed: Any) -> object:
     """Return the function's value, or end the task as the function has asked."""
-    if type(committed) is not dict or committed.keys() != {_IGNORED}:
+    if type(committed) is not dict or committed.keys() != {IGNORED}:
         return committed
-    if committed[_IGNORED] is None or REPLAYED_TASK.get() is not None:
+    if committed[IGNORED] is None or REPLAYED_TASK.get() is not None:
         raise Ignore
-    return task.replace(task.app.signature(committed[_IGNORED]))
+    return task.replace(task.app.signature(committed[IGNORED]))
 
 
 class _Finished(BaseException):

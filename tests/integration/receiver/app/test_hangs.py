@@ -41,7 +41,7 @@ SERVICES = [
     ("requested retries", f"{READ}@follow_requests", CONSUME),
     ("mistakes", f"{RUN}@keep_recording_mistakes", CONSUME),
     ("fence", "asyncio.sleep@follow_storing", CONSUME),
-    ("loss check", f"{READ}@_run_round", CONSUME),
+    ("loss check", "receiver.core.restore.watch:LossWatch._compare#2@_run_round", CONSUME),  # the start awaits one
     ("spare connections", "asyncio.sleep@close_spare", CONSUME),
     ("joins", f"{READ}@_run_blocked_checks", WORK),
     ("retention", f"{READ}@expire", WORK),

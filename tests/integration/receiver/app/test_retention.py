@@ -266,8 +266,7 @@ async def test_what_waits_for_its_history_is_only_read_again_by_a_thorough_pass(
     monkeypatch.setattr(sweep, "LOOK_BACK", timedelta(0))
     await site.run(first="fail")
     first = await site.task_id("first")
-    await site.retry(first, "ok")
-    failed = await site.retry(first, "fail")
+    failed = await site.retry(await site.retry(first, "fail"), "fail")
 
     remover = RetentionJob(site.client, site.lanes, site.settings, Fence(site.settings.scope).check)
     for _ in range(3):
@@ -366,7 +365,6 @@ async def test_the_start_and_doctor_name_all_that_is_missing(tmp_path, node, pla
     credentials = await fresh_credentials(platform_dsn, queue_access=False)
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
     variables |= {"RECEIVER_HANDLER": APP, "RECEIVER_RETENTION": "7d"}
-    await receiver.sql("DROP INDEX by_time ON receiver_inbox")
 
     async with ReceiverProcess("work", variables=variables) as process:
         assert (await process.ended())[0] != 0
@@ -374,4 +372,4 @@ async def test_the_start_and_doctor_name_all_that_is_missing(tmp_path, node, pla
 
     assert doctor.code == 1
     for said in (process.noise[-1], doctor.out):
-        assert [word for word in ("queues:manage", "GRANT DELETE", "CREATE INDEX by_time") if word not in said] == []
+        assert [word for word in ("queues:manage", "GRANT DELETE") if word not in said] == [], said

@@ -1,7 +1,7 @@
 """The command `receiver`, in which a function can hang, and whose clock a test can move on.
 
 HANG has pairs such as `package.module:Class.method@caller`. The async method then waits whenever a function with the
-name `caller` is on its stack. SIGUSR2 ends these waits.
+name `caller` is on its stack, and with `method#2` from the second such call on. SIGUSR2 ends these waits.
 
 After SIGUSR1, the process skips the time in which it would be idle, until SKIP_S have passed. All deadlines, pauses and
 ticks keep their real proportions, and the servers seem slow.
@@ -18,6 +18,7 @@ import time
 import traceback
 from concurrent.futures import Future
 from contextlib import suppress
+from itertools import count
 
 from orbit.mysql.dsn import DSN
 from orbit.runtime.logs import get_logger
@@ -41,18 +42,25 @@ def on_result(_transaction, event):
     if event.key.startswith("fail"):
         raise ValueError
     if event.key.startswith("mistake"):
-        with engine_of(DSN.parse(os.environ["ORBIT_RECEIVER_DSN"])).begin() as own_connection:
-            own_connection.exec_driver_sql("UPDATE receiver_state SET name = name WHERE FALSE")
+        threading.Timer(1, write_outside).start()  # during the call, it would fail the result
+
+
+def write_outside():
+    with engine_of(DSN.parse(os.environ["ORBIT_RECEIVER_DSN"])).begin() as own_connection:
+        own_connection.exec_driver_sql("UPDATE receiver_state SET name = name WHERE FALSE")
 
 
 def make_hang(place):
     target, _, caller = place.partition("@")
+    target, _, first_to_hang = target.partition("#")
+    numbers = count(1)
     owner_name, _, name = target.rpartition(".")
     owner = pkgutil.resolve_name(owner_name)
     original = getattr(owner, name)
 
     async def hang(*args, **kwargs):
-        if not released.done() and any(frame.name == caller for frame in traceback.extract_stack()):
+        is_in_caller = any(frame.name == caller for frame in traceback.extract_stack())
+        if not released.done() and is_in_caller and next(numbers) >= int(first_to_hang or 1):
             log.info("hanging", place=place)
             while not released.done():
                 with suppress(asyncio.CancelledError):  # or a deadline would end the hang
