@@ -43,10 +43,10 @@ def hold_result_if_it_differs(tx: TaskTransaction, value: object) -> None:
 def digest_of(value: object) -> dict[str, str] | None:
     """Return what a result has in place of a value that it leaves out, as with Celery's `ignore_result`."""
     try:
-        text = text_of(value, _LIMITS)
-    except (TooLarge, Unfit):
+        text = msgspec.json.encode(value, order="deterministic")
+    except (TypeError, ValueError):
         return None
-    return None if text is None else {"value_sha256": hashlib.sha256(text.encode()).hexdigest()}
+    return None if value is None else {"value_sha256": hashlib.sha256(text).hexdigest()}
 
 
 def _is_only_ignored(value: object) -> bool:
@@ -59,6 +59,7 @@ def _shows(event: Event, value: object) -> bool:
         text = None if awaits_body(event.task_id, event.result) else strip_outcome(event).result
         if text is None:
             return False
-        return msgspec.json.decode(text) in (msgspec.json.decode(text_of(value, _LIMITS) or ""), digest_of(value))
+        shown = msgspec.json.decode(text)
+        return bool(shown == digest_of(value) or shown == msgspec.json.decode(text_of(value, _LIMITS) or ""))
     except (TooLarge, Unfit, KeyMissing, Damaged):
         return False

@@ -35,6 +35,7 @@ comparison       no I/O: whether a stored value comes back as it was
 unset            no I/O: which fields of a stored Pydantic model were never set
 eager            warns in an eager Celery task, which has no receipt, about what would go wrong in a worker
 lost_rows        in a replay, holds the tasks whose rows a restore has lost
+doubts           whether that replay may call the function of an `exactly_once` task
 celery_worker    refuses `once` under `celery worker`, which gives it no receipts
 message_search   looks up the messages of `first_time`, in all databases of a project
 retention/       deletes old receipts and messages

@@ -9,8 +9,7 @@ the steps that still have receipts. It also repeats what the task does outside o
 written as refused. That commits before the replay stores the result, which would hide the loss from the next replay.
 
 A task with `exactly_once` does nothing outside of `once`, so the replay calls its function at once; see
-`receiver.app.repetition`. Its rerun is only held if that fails, or if an earlier task may have given it an id that is
-now another row's.
+`receiver.app.repetition`. Its rerun is only held if that fails, or if there are `doubts`.
 """
 
 from __future__ import annotations
@@ -31,17 +30,16 @@ from receiver.app.repetition import repeat_attempt
 from receiver.core.records import view_sql
 from receiver.core.records.access import RowReader
 from receiver.core.records.holds import ANY_RECEIPT
-from receiver.core.records.outbox.earlier_tasks import EARLIER_RERUN, parse_rows_without_task, query_rows_without_task
 from receiver.core.records.outbox.replayed import DOUBTFUL_ARGUMENTS, rerun_reason
 from receiver.core.records.outbox.rows import Outbox
-from receiver.core.records.outbox.states import RowState, is_derived
+from receiver.core.records.outbox.states import RowState
 from receiver.core.records.outbox.transitions import DISCARD, REPLACE_REASON, WRITE_STEPS
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.adoption import RETRY_FOR_S
 from receiver.core.restore.exemptions import read_exemptions
-from receiver.core.setup.lost_orders import refuse_results_of_lost_orders
 from receiver.outbox.keys import derive_key
 from receiver.outbox.request import build_row
+from receiver.receipts.doubts import Doubts
 from receiver.receipts.records import histories
 
 if TYPE_CHECKING:
@@ -65,6 +63,7 @@ class LostRows:
         self._queue_id = settings.credentials.queue_id
         self._rows = RowReader(lanes, {"queue_id": self._queue_id}, CALL_TIMEOUT_S)
         self._app: Any = features.app_for(settings.handler)
+        self._doubts = Doubts(client, lanes, settings)
         self._held: set[str] = set()
         """The ids of the tasks whose reruns this replay has held."""
 
@@ -79,7 +78,7 @@ class LostRows:
         for event in await self._never_stored(lacking) if lacking else ():
             task = await self._find_task(event)
             handler = self._replay_handler(task) if is_their_turn else None
-            is_doubtful = handler is not None and await self._has_doubtful_arguments(event)
+            is_doubtful = handler is not None and task is not None and await self._doubts.apply_to(task, event)
             if handler and task and not is_doubtful and await self._writes_rows_again(handler, task, event):
                 await self._discard_rerun(event)
                 continue
@@ -96,19 +95,6 @@ class LostRows:
         find = self._app.replay_handlers.get(capability)
         handler: RegisteredHandler | None = None if find is None else find(bytes(task.payload))
         return handler
-
-    async def _has_doubtful_arguments(self, event: Event) -> bool:
-        """Whether the result has to wait, or another task has sent this one, and an earlier task's rows are lost."""
-        queries = query_rows_without_task(self._queue_id, [event.key])
-        if not queries:
-            return False
-        rows = parse_rows_without_task(
-            await self._lanes.read(lambda tx: tx.together(*queries), budget_s=CALL_TIMEOUT_S)
-        )
-        if rows is not None and refuse_results_of_lost_orders([event], rows):
-            return True
-        reasons = {"first": rerun_reason(""), "own": rerun_reason(event.task_id)}
-        return is_derived(event.key or "") and bool(await self._rows.fetch(EARLIER_RERUN, **reasons))
 
     async def _writes_rows_again(self, handler: RegisteredHandler, task: Task, event: Event) -> bool:
         timeout_s = task.retry.attempt_timeout_ms / 1000

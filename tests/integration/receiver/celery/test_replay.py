@@ -128,6 +128,23 @@ async def test_a_bonus_that_the_other_half_sends_in_the_replay_waits_for_a_perso
     assert all(row["operation_key"] in str(before.said) for row in held)
 
 
+async def test_a_step_whose_result_has_overtaken_its_senders_waits_for_a_person(shop):
+    await to_thread(chain(orders.create.s("order"), orders.pay.s()).delay)
+    async with shop.working():
+        await shop.until_idle()
+    first, second = await shop.in_orbit("SELECT task_id FROM tasks WHERE queue_id = %s ORDER BY task_id")
+    await shop.list_in_order(second, first)
+
+    await shop.lose("orders")
+    _, status = await ran("replay --missing", "status", variables=shop.variables)
+    assert (status.code, await shop.column("state")) == (1, {"order": "created"})
+    (rerun,) = await shop.sql("SELECT operation_key FROM receiver_outbox WHERE state = 'refused'")
+    await ran(f"outbox retry {rerun['operation_key']}", variables=shop.variables)
+    async with shop.working():
+        await shop.until_idle()
+    assert await shop.column("state") == {"order": "paid"}
+
+
 async def test_a_worker_that_starts_before_the_replay_lets_no_task_overtake_a_lost_one(shop):
     await to_thread(orders.create.delay, "order")
     async with shop.working():
