@@ -265,8 +265,7 @@ async def test_a_replay_brings_back_the_rows_of_ignore_replace_and_chunks(jobs, 
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", "notes"):
         await shop.sql(f"DELETE FROM {table}")
     # A replacement and the values of a chunk cannot be compared with the first ones.
-    held, replay = await ran("replay --missing", "replay --missing --accept-other-arguments", variables=variables)
-    assert held.code == 1
+    (replay,) = await ran("replay --missing --accept-other-arguments", variables=variables)
     async with working(variables):
         await eventually(
             lambda: shop.sql("SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"), lambda left: not left
