@@ -128,6 +128,11 @@ def test_a_replay_of_a_released_body_leads_to_the_tasks_that_it_has_sent(shop):
     query(shop.inbox, f"DELETE FROM {of_body} (handler = 'celery.announce' OR INSTR(request, 'receipt'))")
 
     assert "applied=1" in shop.run("receiver", "replay", "--all").split()
-    assert query(shop.inbox, "SELECT state, COUNT(*) FROM receiver_outbox GROUP BY 1") == (("submitted", len(tasks)),)
+    # The replay announces nothing again. A hand-back has no value to compare, so the task's later steps would wait.
+    submitted = "SELECT COUNT(*) FROM receiver_outbox WHERE state = 'submitted'"
+    assert query(shop.inbox, submitted) == ((len(tasks) - 1,),)
+    assert query(shop.inbox, "SELECT handler FROM receiver_outbox WHERE state <> 'submitted'") == (("shop.credit",),)
+    shop.run("receiver", "replay", "--missing", "--accept-other-arguments")
+    assert not query(shop.inbox, "SELECT 1 FROM receiver_outbox WHERE state <> 'submitted'")
     assert query(shop.platform, "SELECT task_id FROM tasks ORDER BY 1") == tasks
     assert runs(shop) == EXPECTED
