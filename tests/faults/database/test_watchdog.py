@@ -22,11 +22,12 @@ async def test_a_result_whose_calls_are_cut_off_backs_off_and_is_reported(receiv
     watching.set()
     async with Receiver(handler, variables=variables):
         task_id = await cancelled_task(api)
+        # The status is several readings, so the first failure can fall between its count and its problems.
         status = await eventually(
-            lambda: collect_status(load_consume_settings(variables), None), lambda status: status["failing"]
+            lambda: collect_status(load_consume_settings(variables), None),
+            lambda status: status["failing"] and any("idle in a transaction" in one for one in status["problems"]),
         )
         assert status["failing_by_cause"] == {"unavailable: connection lost": 1}
-        assert any("idle in a transaction" in problem for problem in status["problems"])
         watching.clear()
         assert await eventually(lambda: receiver.sql("SELECT * FROM booked")) == [{"task_id": task_id}]
     assert len(kills) >= 3
