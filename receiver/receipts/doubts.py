@@ -17,6 +17,7 @@ from receiver.core.records.access import RowReader
 from receiver.core.records.outbox.earlier_tasks import EARLIER_RERUN, parse_rows_without_task, query_rows_without_task
 from receiver.core.records.outbox.replayed import rerun_reason
 from receiver.core.records.outbox.states import is_derived
+from receiver.core.records.outbox.successors import RESUBMITTED_KEY_LABEL
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.adoption import RETRY_FOR_S
 from receiver.core.setup.lost_orders import refuse_results_of_lost_orders
@@ -66,7 +67,7 @@ class Doubts:
     async def _are_senders_stored(self, task: Task) -> bool:
         """For a task whose row in the outbox is not back. Only Celery names the task before: a parent, or a retry's."""
         if task.payload_version != PAYLOAD_VERSION:
-            return False
+            return RESUBMITTED_KEY_LABEL in task.labels  # it was only sent when its hand-back was stored
         headers = msgspec.json.decode(task.payload, type=_Message).headers
         earlier: set[str] = set()
         for celery_id in {headers.id, headers.parent_id or headers.id}:
