@@ -28,6 +28,7 @@ from orbit.server.services.events import deliveries, subscriptions
 from orbit.server.services.events.deliveries import SentDelivery
 from orbit.server.services.tasks import submit
 from orbit.server.wake import Wake
+from tests.support.database import admin
 from tests.support.platform.layout import in_layout
 
 if TYPE_CHECKING:
@@ -200,3 +201,13 @@ async def end_leases(dsn: DSN, subscription_id: str) -> None:
         await lane.run(lambda tx: tx.execute(_leases_over(subscription_id)), budget_s=BUDGET_S)
     finally:
         await lane.close()
+
+
+async def list_in_order(dsn: DSN, first_task_id: str, second_task_id: str) -> None:
+    """Let the deliveries of these tasks change places if necessary, so that a replay has them in this order."""
+    query = "SELECT delivery_no FROM deliveries JOIN events USING (event_id) WHERE task_id = %s"
+    first, second = [(await admin.sql(dsn, query, task_id))[0][0] for task_id in (first_task_id, second_task_id)]
+    if first > second:
+        spare = 10**12
+        for old, new in ((first, spare), (second, first), (spare, second)):
+            await admin.sql(dsn, "UPDATE deliveries SET delivery_no = %s WHERE delivery_no = %s", new, old)

@@ -8,6 +8,7 @@ from celery import chain
 
 from tests.support.database.admin import named_rows
 from tests.support.database.revealing import NEW_KEY, OLD_KEY
+from tests.support.platform.deliveries import list_in_order
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps import order_jobs as orders
 from tests.support.receiver.fixtures.commands import ran
@@ -45,17 +46,7 @@ class Orders:
         await eventually(lambda: self.in_orbit(unacknowledged), lambda rows: not rows)
 
     async def list_in_order(self, first, second):
-        """Let the deliveries of these tasks change places, so that a replay has them in this order."""
-        query = "SELECT delivery_no FROM deliveries JOIN events USING (event_id) WHERE task_id = %s"
-        numbers = [
-            (await named_rows(self._platform, query, one["task_id"]))[0]["delivery_no"] for one in (first, second)
-        ]
-        if numbers != sorted(numbers):
-            spare = 10**12
-            for old, new in ((numbers[0], spare), (numbers[1], numbers[0]), (spare, numbers[1])):
-                await named_rows(
-                    self._platform, "UPDATE deliveries SET delivery_no = %s WHERE delivery_no = %s", new, old
-                )
+        await list_in_order(self._platform, first["task_id"], second["task_id"])
 
     async def lose(self, *tables):
         for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", *tables):
