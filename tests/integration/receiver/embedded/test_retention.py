@@ -89,7 +89,7 @@ def load(embedded, monkeypatch):
 @pytest.mark.long
 async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load):
     variables = {"RECEIVER_RETENTION": "1s,failed=3s", "RECEIVER_HANDLER": CELERY}
-    sizes, log = [], []
+    sizes, families, log = [], [], []
 
     async def shift():
         """Two new workers take a steady load. Checks run while they remove it."""
@@ -109,6 +109,10 @@ async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load)
             assert answers[1].out.startswith("applied=0 stale=0 refused=0")
             await counts_when(embedded, lambda found: not found, text=ARGUMENT, within_s=90)
             sizes.append(await counts_when(embedded, lambda found: "receiver_outbox" not in found))
+            # These rows go in a later pass than their tasks, so their number depends on the moment.
+            notes = {row["name"] for row in await embedded.sql("SELECT name FROM receiver_state")}
+            families.append({name for name in notes if name.startswith("family:")})
+            sizes[-1]["receiver_state"] = len(notes - families[-1])
             (status,) = await ran("status", variables=embedded.variables | variables)
             assert status.code == 0, status
             two.send(signal.SIGTERM)
@@ -120,6 +124,7 @@ async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load)
     await embedded.sql("UPDATE orbit_worker_instances SET session_until = session_until - INTERVAL 2 DAY")
     await shift()
 
+    assert families[0].isdisjoint(families[1])
     allowed = sizes[0] | LAST_FEW
     assert {name for name, size in sizes[1].items() if size > allowed.get(name, 0)} <= BY_PERIOD | BY_OWN_RULE, sizes
     assert sorted(int(number) for number, _ in await embedded.notes()) == list(range(load.sent))

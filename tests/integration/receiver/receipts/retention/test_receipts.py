@@ -120,7 +120,7 @@ async def test_a_long_history_is_not_read_while_it_stays(desk, settled):
     await desk.send(fail=load.s("fail", "fail"))
     async with working(desk):
         await settled(1)
-    await copy_row(desk, "receiver_receipts", "LENGTH(step) = 32", range(10 * PAGE_SIZE), step="n")
+    await copy_row(desk, "receiver_receipts", "step REGEXP '^[0-9a-f]{32}$'", range(10 * PAGE_SIZE), step="n")
     reads = {}
     async with examined(desk.dsn, reads, "pass", (" receiver_receipts",)):
         assert await kept_after(desk, ONLY_FAILED) == ["fail"]
