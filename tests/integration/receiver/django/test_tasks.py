@@ -89,7 +89,7 @@ async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_p
     }
     # The framework logs the exception itself, and what others log stays whole.
     assert {line["logger"] for line in worker.log if "private" in str(line)} <= {"django_tasks", "django.tasks"}
-    assert ("the text of the error" in str(worker.log)) != is_encrypted
+    assert ("private argument of a task" in str(worker.log)) != is_encrypted
     assert "private" not in str(worker.noise)
     assert bool(await tables_with(partial(named_rows, dsn), "private argument of a task")) != is_encrypted
 
