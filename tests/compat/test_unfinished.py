@@ -39,9 +39,10 @@ def test_results_that_the_handler_has_not_had_are_reported_and_fetched(release, 
 def test_an_unfinished_rebuild_goes_on(release, mysql, tmp_path):
     with Bookings(release, mysql, tmp_path) as shop:
         shop.subscribe()
-        for name in ("first", "second", "last"):
+        # One by one, because a rebuild follows the order in which the results were stored.
+        for count, name in enumerate(("first", "second", "last"), 1):
             shop.arrive(name)
-        shop.run_until(3, "bookings", "receiver", "consume")
+            shop.run_until(count, "bookings", "receiver", "consume")
         shop.environ |= {"ORBIT_RECEIVER_DSN": shop.inbox.render(), "RECEIVER_BATCH_SIZE": "1"}
         shop.spoil("last")
         code, output = release.attempt(shop.environ, *REBUILD)
