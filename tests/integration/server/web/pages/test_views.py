@@ -308,7 +308,7 @@ async def test_controls_of_direction_reverse_nothing(
     payload = {"name": f"שלום{BIDI}", "next": "member"}
     task_id = (await api.submit(payload=payload, labels={"file": f"{BIDI}fdp.exe"})).json()["task"]["task_id"]
     async with served(node, platform_dsn) as url, watched(chromium) as browser:
-        await browser.open(f"{url}/find?id={task_id}&text=1", auth=AUTH)
+        await browser.open(f"{url}/find?id={task_id}&text=1")
         assert await browser.reversed_words() == []
         text = await browser.text()
         assert "fdp.exe" in text
