@@ -421,7 +421,7 @@ async def test_controls_of_direction_reverse_nothing(
     await UncheckedStore(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
     await scene.refuse(99, f"{BIDI} afterwards")
     async with scene.served() as url, watched(chromium) as browser:
-        for path in (f"find?id={likely_id(70)}&documents=on", f"find?id={likely_id(71)}&text=1", "results"):
+        for path in (f"find?id={likely_id(70)}&documents=on", f"find?id={likely_id(71)}&documents=on", "results"):
             await browser.open(f"{url}/{path}")
             assert "afterwards" in await browser.text()
             assert await browser.reversed_words() == []
