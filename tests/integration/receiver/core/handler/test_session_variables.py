@@ -75,4 +75,6 @@ def test_any_other_variable_of_the_server_is_named(mysql):
     others = {name: variable for name, variable in variables.items() if name not in TAKEN_OVER}
     assert len(others) > 50
     assert [name for name, variable in others.items() if not variable.is_stored] == []
-    assert {name for name, (own, handler, is_named) in others.items() if own != handler and not is_named} == TIMEOUTS
+    unnamed = {name for name, (own, handler, is_named) in others.items() if own != handler and not is_named}
+    # The application's value of a timeout can happen to be the handler's too.
+    assert unnamed == {name for name in TIMEOUTS if others[name][0] != others[name][1]} != set()
