@@ -343,6 +343,9 @@ async def test_screenshot_of_an_incident_that_is_repaired(shop, chromium):
             await browser.follow(page.get_by_role("link", name=re.compile("Cancel .* with ValueError")))
             await page.get_by_role("button", name="Cancel").click()
             await page.get_by_role("status").filter(has_text="200 results").wait_for()
+            # The figures can only agree after the 1,700 retries, and reading them takes the CPU from those.
+            stored = sizes["order-EUR"] + sizes["order-USD"]
+            await eventually(lambda: sql("SELECT 1 FROM payments"), lambda rows: len(rows) >= stored, within_s=180)
             await until_figures(shop, visitor, receiver, {"IntegrityError": 100})
 
             await browser.open(visitor.url)
