@@ -32,7 +32,10 @@ def test_every_handler_is_compared_with_the_release(release, observe):
     before, today = observe(release, "handlers.py"), observe(TODAY, "handlers.py")
     never = {name for name in today if not (before[name]["committed"] or before[name]["seen"])}
     # These must fail, and do so before they have seen anything.
-    assert never == {"an exception", "string: NaN", "Core: NaN", "ORM: NaN", "ORM: int and Enum"}
+    assert never == {
+        "an exception",
+        *(f"{way}: {value}" for way in ("string", "Core", "ORM") for value in ("NaN", "int and Enum")),
+    }
     assert [today[name] for name in never] == [{"committed": False, "rows": [], "seen": []}] * len(never)
 
 

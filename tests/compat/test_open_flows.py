@@ -224,7 +224,8 @@ def test_a_replay_of_the_releases_results_sends_no_step_again(release, mysql, tm
         query(shop.inbox, "DELETE FROM runs")
         shop.upgrade()
         shop.run("receiver", "migrate")
-        shop.run("receiver", "replay", "--all")
+        # A hand-back has no value, so the one that its function returns now cannot be compared.
+        shop.run("receiver", "replay", "--all", "--accept-other-arguments")
         shop.run_until(1, at_rest, "receiver", "work", "-Q", "first,second")
 
         assert query(shop.platform, tasks) == before

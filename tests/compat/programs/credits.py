@@ -28,7 +28,8 @@ def die(*_, **__):
 
 if KIND == "app":
     app = runner = App()
-    send_receipt = app.task("shop.receipt")(mail)
+    # A worker that is about to die must not take the receipt, which would then need a review.
+    send_receipt = (App() if DIES else app).task("shop.receipt")(mail)
 
     @app.task("shop.credit", exactly_once=True)
     def credit(tx, payment: dict):
