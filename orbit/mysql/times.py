@@ -30,6 +30,8 @@ class LaneTimes:
     """TCP_USER_TIMEOUT: the connection ends if sent data is not acknowledged for this time (RFC 5482)."""
     wait_timeout_s: int = 30
     """The server waits at most so long for a silent client. See `wait_timeout_for`."""
+    work_s: float = 0.0
+    """The longest transaction that waits for a user's function, during which its session is silent."""
     row_lock_s: int = 2
     metadata_lock_s: int = 3
 
@@ -43,11 +45,11 @@ class LaneTimes:
 
         For a lane that can lock rows, this is as short as it can be without ending a transaction that could still
         commit. Our own transactions only ever wait for a statement, so a pause of more than `statement_s` ends them
-        anyway. One with a user's function also waits for that, so its whole budget must be below the result.
+        anyway. One with a user's function also waits for that.
         """
         if only_reads:
             return self.wait_timeout_s
-        return math.ceil(min(self.wait_timeout_s, self.statement_s + _SPARE_S))
+        return math.ceil(max(min(self.wait_timeout_s, self.statement_s + _SPARE_S), self.work_s + 1))
 
 
 DEFAULT_TIMES: Final = LaneTimes()

@@ -120,9 +120,7 @@ async def check_logged(transaction: Transaction, change_row: Callable[[], Awaita
         return []
     before = await transaction.fetch(_PREPARES)
     await change_row()
-    if await transaction.fetch(_PREPARES) != before or LOG_FILTER.variable in _split(
-        os.environ.get(WAIVE_VARIABLE, "")
-    ):
+    if await transaction.fetch(_PREPARES) != before or is_waived(LOG_FILTER.variable):
         return []
     facts = await read_facts(transaction)
     profile = profile_of(facts)
@@ -131,6 +129,10 @@ async def check_logged(transaction: Transaction, change_row: Callable[[], Awaita
         return []
     found = "one that excludes this database"
     return [Problem(LOG_FILTER.variable, found, LOG_FILTER.needed, LOG_FILTER.reason, _advice(profile, LOG_FILTER))]
+
+
+def is_waived(variable: str) -> bool:
+    return variable in _split(os.environ.get(WAIVE_VARIABLE, ""))
 
 
 def waive(problems: Sequence[Problem], names: str) -> list[Problem]:

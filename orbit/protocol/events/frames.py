@@ -83,11 +83,13 @@ class Capacity(Body):
 
     `sequence` starts at 1 on each connection and grows. The same sequence must always have the same capacity.
     With `set_bytes`, the consumer takes sets, and gets no more while it holds so many bytes of events.
+    With `in_order`, it gets the deliveries in their order, and none while one is leased to another connection.
     """
 
     sequence: Annotated[int, COUNTER]
     capacity: Annotated[int, integer(0, CAPACITY_MAX)]
     set_bytes: Annotated[int, integer(0, COUNT_MAX)] = 0
+    in_order: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -180,3 +182,12 @@ VOCABULARY: Final = Vocabulary(
     pushes={"event.deliver": Pushed(Either("events", DeliverySet, Delivery))},
 )
 """The definition of the subprotocol, for `ClientSession` and `ServerSession`."""
+
+
+def heartbeat_of(usual_s: float, *, in_order: bool) -> float:
+    """Return how often a consumer must send something.
+
+    While one that asks for the order has a lease, all others wait. So it must count as silent long before its leases
+    end, or it would get the same deliveries again although it is frozen.
+    """
+    return usual_s / 5 if in_order else usual_s

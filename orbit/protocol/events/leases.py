@@ -22,7 +22,7 @@ from orbit.protocol.trace import MEMBERS, TraceContext
 
 _SHARED: Final = frozenset({"lease_secret", "lease_until", "server_time"})
 _OWN: Final = frozenset({"delivery_id", "epoch", "attempt", "attempt_budget"})
-_OPTIONAL: Final = MEMBERS | {"given_back"}
+_OPTIONAL: Final = MEMBERS | {"given_back", "delayed"}
 
 
 # There are several of these for each event, and a frozen dataclass takes four times as long to make.
@@ -43,7 +43,8 @@ class Delivery(Body):
     frame or the connection. `attempt` counts from 1. `lease_until` and `server_time` come from the database's clock, so
     only their difference may be used. `trace` is the trace context that came with the task. It is not a part of the
     event, so that the event's digest does not depend on it. `given_back` says that the previous lease was released
-    unstarted and without a delay, and that the delivery has no cause.
+    unstarted and without a delay, and that the delivery has no cause. `delayed` says that it is a retry, which has
+    waited for a delay, so that later deliveries may have overtaken it.
     """
 
     proof: Proof
@@ -54,6 +55,7 @@ class Delivery(Body):
     event: dict[str, Any] | msgspec.Raw = field(repr=False)
     trace: TraceContext | None = None
     given_back: bool = False
+    delayed: bool = False
 
     @classmethod
     def parse(cls, body: object, path: str = "body", *, lenient: bool = False) -> Delivery:
@@ -160,6 +162,7 @@ def _read_own(head: dict[str, Any], path: str, shared: tuple[Secret, datetime, d
         event=event,
         trace=TraceContext.of_members(head, path),
         given_back="given_back" in head and read_flag(head["given_back"], f"{path}.given_back"),
+        delayed="delayed" in head and read_flag(head["delayed"], f"{path}.delayed"),
     )
 
 
@@ -177,4 +180,6 @@ def _own(delivery: Delivery) -> dict[str, Any]:
     }
     if delivery.given_back:
         head["given_back"] = True
+    if delivery.delayed:
+        head["delayed"] = True
     return head if delivery.trace is None else head | delivery.trace.to_members()

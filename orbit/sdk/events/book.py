@@ -8,6 +8,9 @@ Each delivery has only one entry. If it arrives again with a newer lease, the en
 handler starts. Reports are in a separate queue, because a release is still needed after its entry was removed. A report
 stays there until it has a verdict. When the connection is lost, `lost()` puts unanswered reports back to the front,
 with the same proofs.
+
+For deliveries in order, a release without a delay *rewinds*, as in go-back-N: later deliveries may be on their way, so
+the table gives back all that arrive, until it holds none and Orbit has stopped sending.
 """
 
 from __future__ import annotations
@@ -56,6 +59,7 @@ class Lease:
     renew_at: float = math.inf
     trace: TraceContext | None = None
     given_back: bool = False
+    delayed: bool = False
 
 
 @dataclass(slots=True)
@@ -130,7 +134,9 @@ class LeaseTable:
     """For how long a lease is renewed while its handler runs."""
     wanted: Callable[[], int] = lambda: COUNT_MAX
     """How many deliveries the handler wants now. More are still accepted, because they may have been on their way."""
+    in_order: bool = False
     taking: bool = True
+    is_rewinding: bool = False
     session: int = 0
     running: int = 0
     _counts: Counter[str] = field(default_factory=Counter)
@@ -156,7 +162,9 @@ class LeaseTable:
         Orbit only counts deliveries that it sent on this connection. So deliveries from earlier connections must
         be subtracted here.
         """
-        return max(0, min(self.concurrency + self.prefetch, self.wanted()) - self._carried) if self.taking else 0
+        if not self.taking or self.is_rewinding:
+            return 0
+        return max(0, min(self.concurrency + self.prefetch, self.wanted()) - self._carried)
 
     def room(self, held_bytes: int) -> int:
         """Return how many of `held_bytes` to announce, as for `capacity`. At least 1, because 0 means "no sets"."""
@@ -176,6 +184,11 @@ class LeaseTable:
     def settled(self) -> bool:
         """Whether every report has its verdict."""
         return not self._unsent and not self._sent
+
+    @property
+    def has_rewound(self) -> bool:
+        """Whether all deliveries are back in Orbit, provided that it has confirmed a capacity of 0."""
+        return self.is_rewinding and self.settled and not self._held
 
     @property
     def leases(self) -> set[Key]:
@@ -206,7 +219,7 @@ class LeaseTable:
         elif delivery_id in self._finished:
             self._held[delivery_id] = HeldDelivery(lease, Stage.FINISHED, self.session)
             self._owe(Report(lease.proof))
-        elif not self.taking or self._full:
+        elif not self.taking or self.is_rewinding or self._full:
             self._counts["released"] += 1
             self._owe(Report(lease.proof, started=False))
         else:
@@ -361,6 +374,7 @@ class LeaseTable:
 
     def _owe(self, report: Report) -> None:
         self._unsent[report.key] = report
+        self.is_rewinding |= self.in_order and report.started is not None and report.delay is None
 
     def _remember(self, delivery_id: str) -> None:
         self._finished[delivery_id] = None

@@ -58,10 +58,10 @@ class EventConnection:
         check_version(welcome.version)
         return welcome
 
-    async def announce(self, capacity: int, set_bytes: int) -> None:
+    async def announce(self, capacity: int, set_bytes: int, *, in_order: bool) -> None:
         """Announce the capacity. Deliveries arrive after the first answer. Only one call at a time is allowed."""
         self._sequence += 1
-        body = Capacity(sequence=self._sequence, capacity=capacity, set_bytes=set_bytes)
+        body = Capacity(sequence=self._sequence, capacity=capacity, set_bytes=set_bytes, in_order=in_order)
         await self._conversation.request("consumer.capacity", body)
 
     async def acknowledge(self, proofs: Sequence[Proof]) -> Sequence[Verdict]:

@@ -15,7 +15,7 @@ from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.event import Event
-from orbit.protocol.events.frames import CAPACITY_MAX, Held, Hello, Released
+from orbit.protocol.events.frames import CAPACITY_MAX, Held, Hello, Released, heartbeat_of
 from orbit.protocol.events.verdicts import BATCH_MAX, SET_MAX, Disposition, Verdict
 from orbit.protocol.http.tasks import Subscription
 from orbit.protocol.json.values import new_id
@@ -124,7 +124,7 @@ class EventConsumer:
         self._changes = Changes()
         self._lease_table = LeaseTable(concurrency, prefetch, renew_s)
         if isinstance(handler, SetHandler):
-            self._lease_table.wanted = handler.capacity
+            self._lease_table.wanted, self._lease_table.in_order = handler.capacity, handler.in_order
         self._dispatcher = Dispatcher(
             self._lease_table, handler, self._changes.notify, self.pause, subscription_id=subscription_id
         )
@@ -296,7 +296,9 @@ class EventConsumer:
         await together(
             self._keep_capacity(connection),
             self._keep_reporting(connection),
-            keep_renewing(connection, self._lease_table, self._limits.delivery_lease_s),
+            keep_renewing(
+                connection, self._lease_table, self._limits.delivery_lease_s, self._dispatcher.handler.on_renewed
+            ),
         )
 
     def _hello(self) -> Hello:
@@ -311,13 +313,17 @@ class EventConsumer:
     @watched("consumer")
     async def _keep_capacity(self, connection: EventConnection) -> None:
         """Announce the capacity at the start, after each change, and regularly as a heartbeat."""
+        table, handler = self._lease_table, self._dispatcher.handler
         while True:
-            capacity = self._lease_table.capacity
-            await connection.announce(capacity, self._lease_table.room(self._dispatcher.handler.held_bytes))
+            capacity = table.capacity
+            await connection.announce(capacity, table.room(handler.held_bytes), in_order=handler.in_order)
             self._confirmed = capacity
             self._changes.notify()
-            beat = lease_clock.now() + self._limits.heartbeat_s
-            await self._changes.until(lambda: self._lease_table.capacity != self._confirmed, beat)
+            beat = lease_clock.now() + heartbeat_of(self._limits.heartbeat_s, in_order=handler.in_order)
+            await self._changes.until(lambda: table.capacity != self._confirmed or table.has_rewound, beat)
+            if capacity == 0 and table.has_rewound:
+                table.is_rewinding = False
+                handler.on_rewound()
 
     async def _keep_reporting(self, connection: EventConnection) -> None:
         """Send a report at once if none is under way. Otherwise, the next ones form a batch.
@@ -349,7 +355,8 @@ class EventConsumer:
             return True
         # A consumer that is idle despite a backlog may have reached a limit that it cannot see. For example, the window
         # can be reduced, or be filled by other consumers or by expired deliveries.
-        if self._has_backlog and not self._lease_table.running:
+        # And while one holds deliveries in order, the others get none.
+        if (self._has_backlog or self._lease_table.in_order) and not self._lease_table.running:
             return True
         # A later attempt can be suspected of killing consumers. Orbit only sends the next suspect after its report.
         batch = min(self._ack_batch, int(self._lease_table.capacity * CAPACITY_SHARE))
@@ -419,6 +426,7 @@ class EventConsumer:
                     renew_at=renew_at,
                     trace=delivery.trace,
                     given_back=delivery.given_back,
+                    delayed=delivery.delayed,
                 )
             )
         self._look()

@@ -37,7 +37,7 @@ _log = logging.getLogger(__name__)
 class Delivery:
     """The argument of a handler. `attempt` counts from 1 to `attempt_budget`. `epoch` counts the leases of the
     delivery, also those that used no attempt. `given_back` says that the previous lease was released unstarted and
-    without a delay, and that no failure is on record.
+    without a delay, and that no failure is on record. `delayed` says that it comes again after `RetryLater`.
 
     `deadline` is the end of the lease on `time.monotonic()`, counted from the receipt, less a safety margin. After it,
     Orbit may deliver the event to another consumer, unless the lease was renewed (see `EventConsumer`). Until it
@@ -52,6 +52,7 @@ class Delivery:
     trace: TraceContext | None = field(default=None, compare=False, repr=False)
     epoch: int = 1
     given_back: bool = False
+    delayed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,13 +104,21 @@ class SetHandler(NamedTuple):
     """`handle` gets up to `size` deliveries, and ends each as soon as it can. Those that it leaves have failed.
 
     No more arrive while the consumer holds `held_bytes` of events, or as many as `capacity` returns. That is asked
-    whenever deliveries have arrived or ended. Their ACKs go in batches.
+    whenever deliveries have arrived or ended. Their ACKs go in batches. `on_renewed` gets the id and the new deadline,
+    on the lease clock, of a delivery whose lease was renewed.
+
+    With `in_order`, deliveries come in the order in which Orbit has recorded them, except for those that are `delayed`,
+    and other such consumers stand by while this one holds any. Once `handle` has released one without a delay, it must
+    release all later ones too, until `on_rewound` is called.
     """
 
     handle: Callable[[Sequence[Delivery], End], Awaitable[None]]
     size: int
     held_bytes: int = COUNT_MAX
     capacity: Callable[[], int] = lambda: COUNT_MAX
+    on_renewed: Callable[[str, float], object] = lambda *_: None
+    in_order: bool = False
+    on_rewound: Callable[[], object] = lambda: None
 
 
 def check(handler: object) -> None:
@@ -209,6 +218,7 @@ class Dispatcher:
                 trace=entry.lease.trace,
                 epoch=entry.lease.proof.epoch,
                 given_back=entry.lease.given_back,
+                delayed=entry.lease.delayed,
             )
             for delivery_id, entry in held.items()
         ]

@@ -3,12 +3,16 @@
 A retry is a delivery that was released with a delay and is due again. There can be any number of them, and they will
 probably fail again. So they only get what the other deliveries leave, and never more than half of the consumer or of
 the window. The other half stays free for events that arrive while the retries are being handled.
+
+A consumer can ask for its deliveries *in order*. It then gets none while an earlier one is missing from what it has,
+except for retries and expired ones.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from itertools import accumulate
+from heapq import merge
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.json.values import COUNT_MAX
@@ -43,6 +47,19 @@ def retries_allowed(room: RetryRoom, places: Mapping[Phase, int], *, window: int
     free = window - sum(places.values()) - entering
     share = _half(window - places.get(Phase.EXPIRED, 0)) - places.get(Phase.LEASED, 0)
     return max(0, min(free, share - others, room.deliveries - others))
+
+
+def in_order(
+    tried: Sequence[int], untried: Sequence[int], *, before: int | None, free: int, room: int
+) -> tuple[int, ...]:
+    """Choose the oldest pending deliveries without a gap: at most `room`, and only those `before` a number.
+
+    Both lists are ascending. An untried delivery needs one of the window's `free` places, unless a tried one follows
+    it. Otherwise, a window that was reduced could be full of deliveries that wait for it.
+    """
+    overtaken = sum(number < tried[-1] for number in untried) if tried else 0
+    oldest = islice(merge(tried, untried[: max(free, overtaken)]), room)
+    return tuple(number for number in oldest if before is None or number < before)
 
 
 def within(room: RetryRoom, sizes: Sequence[int], others: int) -> int:

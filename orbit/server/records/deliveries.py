@@ -1,8 +1,8 @@
 """The SQL for deliveries, compiled once.
 
-The order of locks is: the subscription's row, then rows of `deliveries` by `delivery_no`. Claims and the sweeper skip
-locked deliveries, so they never wait for them. Claims of the same subscription wait for the lock of its row, also on
-different nodes, so that its window is never exceeded.
+The order of locks is: the subscription's row, then rows of `deliveries` by `delivery_no`. The sweeper skips locked
+deliveries, and so does a claim unless it must keep their order. Claims of the same subscription wait for the lock of
+its row, also on different nodes, so that its window is never exceeded.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -23,6 +23,7 @@ from sqlalchemy import (
     literal_column,
     not_,
     null,
+    or_,
     select,
     text,
     union_all,
@@ -119,15 +120,20 @@ _UNREPORTED: Final = _D.spent == literal_column("0")
 _LOST: Final = and_(_D.lease_until.is_not(null()), _UNREPORTED, _D.attempts >= _SHARED)
 
 
-def _candidates(kind: str, phase: Phase, *conditions: Any) -> Select[Any]:
+def _candidates(kind: str, phase: Phase, *conditions: Any, skip_locked: bool = True) -> Select[Any]:
     return (
         _of_subscription(_phase(phase), literal_column(f"'{kind}'").label("kind"), _D.delivery_no)
         .where(*conditions)
         .order_by(_D.delivery_no)
         .limit(bindparam("room"))
-        .with_for_update(skip_locked=True)
+        .with_for_update(skip_locked=skip_locked)
     )
 
+
+_ONE_DUE: Final = _of_subscription(_phase(Phase.DUE), literal_column(f"'{DUE}'"), _D.delivery_no).limit(
+    literal_column("1")
+)
+_PLACES: Final = _of_subscription(_IN_WINDOW, _D.phase, func.count()).group_by(_D.phase)
 
 CLAIMABLE: Final = compile_statement(
     union_all(
@@ -138,13 +144,34 @@ CLAIMABLE: Final = compile_statement(
         .order_by(_D.attempts, _D.delivery_no)
         .limit(literal_column("1")),
         _candidates(UNTRIED, Phase.UNTRIED),
-        _of_subscription(_phase(Phase.DUE), literal_column(f"'{DUE}'"), _D.delivery_no).limit(literal_column("1")),
-        _of_subscription(_IN_WINDOW, _D.phase, func.count()).group_by(_D.phase),
+        _ONE_DUE,
+        _PLACES,
     )
 )
 """Rows (kind, number): the oldest pending deliveries of each kind, locked; one due retry, not locked, if there is any;
 and (phase, count) for the occupied places of the window. The first two parts read at most as many rows as the window
 has places. The counts include locked rows. Only claims can increase their sum."""
+
+CLAIMABLE_IN_ORDER: Final = compile_statement(
+    union_all(
+        _candidates(TRIED, Phase.TRIED, not_(_LOST), skip_locked=False),
+        _candidates(LOST, Phase.TRIED, _LOST, skip_locked=False).limit(literal_column("2")),
+        _candidates(UNTRIED, Phase.UNTRIED, skip_locked=False),
+        _ONE_DUE,
+        _PLACES,
+    )
+)
+"""The same with the two oldest lost ones. It skips nothing, so it also waits for a delivery that is being created."""
+
+LEASED_ELSEWHERE: Final = compile_statement(
+    _of_subscription(_phase(Phase.LEASED), _D.delivery_no)
+    .where(or_(not_(_UNREPORTED), _D.lease_secret_sha256.not_in(bindparam("digests", expanding=True))))
+    .limit(literal_column("1"))
+)
+"""Whether a delivery is leased with another secret than these, or waits for the end of its lease after a release.
+
+It reads at most the leased part of the window.
+"""
 
 RETRIES: Final = compile_statement(_candidates(DUE, Phase.DUE))
 """Lock the oldest due retries. It is a statement of its own, because most claims find none or have no room for them."""

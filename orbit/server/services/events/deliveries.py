@@ -7,7 +7,7 @@ reported again gets the same answer. Database errors are raised unchanged.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -25,7 +25,7 @@ from orbit.protocol.json.values import Secret
 from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
 from orbit.server.decide import delivery as decide
-from orbit.server.decide.claim import ANY_ROOM, RetryRoom, retries_allowed, within
+from orbit.server.decide.claim import ANY_ROOM, RetryRoom, in_order, retries_allowed, within
 from orbit.server.decide.delivery import Decision, Delayed, Facts, Phase, Step
 from orbit.server.records import deliveries as sql
 from orbit.server.records import recording
@@ -81,7 +81,8 @@ class Claimed:
     """The deliveries of one claim, and the number of each in the database.
 
     `more` is true if there are probably others. `window_left` is the number of free places in the window. `full`
-    is true if no other would have fitted into the frame. `closed` is true if the subscription is.
+    is true if no other would have fitted into the frame. `closed` is true if the subscription is. A claim in order
+    gets nothing while a delivery `is_leased_elsewhere`.
     """
 
     deliveries: Sequence[Delivery] = ()
@@ -90,6 +91,7 @@ class Claimed:
     window_left: int = 0
     full: bool = False
     closed: bool = False
+    is_leased_elsewhere: bool = False
 
 
 async def open_subscription(platform: Platform, caller: Caller, subscription_id: str) -> OpenedSubscription:
@@ -134,12 +136,15 @@ async def claim(
     leasing: Callable[[Sequence[Delivery]], None] = lambda _: None,
     *,
     retry_room: RetryRoom = ANY_ROOM,
+    follows: Collection[Secret] | None = None,
 ) -> Claimed:
     """Lease the oldest available deliveries as one set: at most `room`, `Limits.delivery_batch`, and one frame.
 
     There are none if all are taken, if the window is full, or if the subscription is paused. There is at most one lost
     delivery, and none if the consumer still has one (see `decide.delivery`). Due retries come last, as far as
     `retry_room` and the window allow (see `decide.claim`).
+
+    A claim in order names the secrets of the sets that it `follows`. It gets nothing while any other set is leased.
 
     `leasing` is called with the deliveries before the COMMIT. After a cancellation, they may be leased.
     """
@@ -153,24 +158,34 @@ async def claim(
     async def work(tx: Transaction) -> Claimed:
         nonlocal claimed
         claimed = Claimed()
-        locked, claimable = await tx.together(
+        locked, *elsewhere, claimable = await tx.together(
             (sql.LOCK_SUBSCRIPTION, {"subscription_id": subscription_id}),
-            (sql.CLAIMABLE, {"subscription_id": subscription_id, "room": limit}),
+            *([] if follows is None else [_leased_elsewhere(subscription_id, follows)]),
+            (
+                sql.CLAIMABLE if follows is None else sql.CLAIMABLE_IN_ORDER,
+                {"subscription_id": subscription_id, "room": limit},
+            ),
         )
         if not locked.rows:
             return claimed
         enabled, window, is_open = locked.rows[0]
         if not (enabled and is_open):
             return Claimed(closed=not is_open)
+        if any(answer.rows for answer in elsewhere):
+            return Claimed(more=True, is_leased_elsewhere=True)
         # The UNION converts the numbers to decimals.
         found = {kind: [int(number) for row_kind, number in claimable.rows if row_kind == kind] for kind in sql.KINDS}
-        tried, untried, lost = found[sql.TRIED], found[sql.UNTRIED], found[sql.LOST]
+        tried, untried, lost = found[sql.TRIED], found[sql.UNTRIED], found[sql.LOST][:1]
         if lost and await tx.fetch(sql.HOLDS_LOST, {"subscription_id": subscription_id, "consumer_id": consumer_id}):
             lost = []
         tried = sorted([*tried, *lost])
         places = {Phase(int(phase)): int(count) for phase, count in claimable.rows if phase not in sql.KINDS}
         in_window = sum(places.values())
-        others = decide.claimable(tried, untried, window=window, in_window=in_window, room=limit)
+        if follows is None:
+            others = decide.claimable(tried, untried, window=window, in_window=in_window, room=limit)
+        else:
+            held_back = min(found[sql.LOST][len(lost) :], default=None)
+            others = in_order(tried, untried, before=held_back, free=window - in_window, room=limit)
         retries: list[int] = []
         more_retries = bool(found[sql.DUE])
         # No retry is sent while a lost delivery is held back. HOLDS_LOST cannot tell a retry in a late attempt from a
@@ -203,6 +218,16 @@ async def claim(
             raise
     given = await confirmed(platform, claimed.deliveries)
     return replace(claimed, deliveries=given) if given else Claimed(more=True)
+
+
+async def is_leased_elsewhere(platform: Platform, subscription_id: str, follows: Collection[Secret]) -> bool:
+    """Return whether a claim in order would get nothing for that reason. Unlike the claim, this locks nothing."""
+    return bool(await platform.read(lambda tx: tx.fetch(*_leased_elsewhere(subscription_id, follows))))
+
+
+def _leased_elsewhere(subscription_id: str, secrets: Collection[Secret]) -> BoundStatement:
+    digests = [secret.digest() for secret in secrets] or [""]  # an IN list must not be empty
+    return sql.LEASED_ELSEWHERE, {"subscription_id": subscription_id, "digests": digests}
 
 
 async def confirmed(platform: Platform, leased: Sequence[Delivery]) -> list[Delivery]:
@@ -277,6 +302,7 @@ async def _lease(
             event=Raw(event.encode()),
             trace=TraceContext.of_text(trace),
             given_back=bool(given_back),
+            delayed=numbers[number] >= len(others),
         )
         for number, delivery_id, epoch, attempts, budget, given_back, trace, _, event in rows
     }

@@ -8,6 +8,10 @@ consumer announces a smaller capacity for them.
 If a consumer has sent nothing for `HEARTBEATS_MISSED` heartbeats, it gets no deliveries until it sends something,
 because the connection may be dead, and each delivery would lose an attempt.
 
+A consumer that asks for its deliveries in order only gets them by claims, because a delivery that is leased as it is
+created could overtake one that another transaction is creating. While it holds deliveries, other such consumers stand
+by, so it must also find the events that arise on their nodes.
+
 All times are measured on the lease clock. So a node whose machine was suspended does not give deliveries to consumers
 that were silent meanwhile.
 
@@ -29,7 +33,7 @@ from msgspec import Raw
 
 from orbit.mysql.errors import DatabaseError, log_fields
 from orbit.protocol.errors import ErrorCode, InvalidValue
-from orbit.protocol.events.frames import Ack, Capacity, Release, Renew, Welcome
+from orbit.protocol.events.frames import Ack, Capacity, Release, Renew, Welcome, heartbeat_of
 from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.verdicts import Disposition, Refusals, Verdicts
 from orbit.protocol.version import VERSION
@@ -47,9 +51,10 @@ from orbit.server.web.sessions.service import SessionOver, turn
 from orbit.server.web.sessions.spliced import check_spliced
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Sequence
+    from collections.abc import Collection, Hashable, Sequence
 
     from orbit.protocol.events.frames import Delivery, Hello, Proof
+    from orbit.protocol.json.values import Secret
     from orbit.protocol.session.machine import Requested
     from orbit.server.platform import Platform
     from orbit.server.services.caller import Caller
@@ -61,6 +66,8 @@ GATHER_S: Final = 0.05
 """How long a consumer that has work, and got as many deliveries as it could, waits for more free places at most."""
 UNDER_LOAD_S: Final = 0.25
 """How long new deliveries wait for others at most, while all workers are busy."""
+ACTIVE_REST_S: Final = 0.25
+"""How often a consumer that holds deliveries in order looks for those that other nodes have created."""
 
 _log = get_logger(__name__)
 
@@ -84,6 +91,8 @@ class Consumer:
         self._caller = caller
         self._capacity = 0
         self._set_bytes = 0
+        self._in_order = False
+        self._is_standing_by = False
         self._set_size = platform.limits.delivery_batch
         """Not many more than have fitted into the last frame, because a claim measures all that it asks for."""
         self._heard_at = now()
@@ -137,6 +146,7 @@ class Consumer:
                     await self._waiter.passed_on.wait()
                     await reply(self._welcome(capacity.sequence, capacity.capacity))
                     self._capacity, self._set_bytes = capacity.capacity, capacity.set_bytes
+                    self._in_order = capacity.in_order
                 self._look()
             case SetAck() as sets:
                 answer = await deliveries.acknowledge_sets(
@@ -187,7 +197,8 @@ class Consumer:
 
     async def _rest(self, push: Push, news: Watch) -> None:
         """Wait for news. Until then, a transaction that creates an event can lease its delivery to this consumer."""
-        until = now() + self._platform.limits.node_rest_s
+        is_active = self._in_order and self._outstanding
+        until = now() + (ACTIVE_REST_S if is_active else self._platform.limits.node_rest_s)
         while True:
             await self._wait_under_load()
             with self._platform.handoff.join(self._waiter, {self._greeted.queue_id}):
@@ -206,7 +217,7 @@ class Consumer:
             await self._free_slot.wait(self._load_delay.wait_s)
 
     def _may_get_one(self) -> bool:
-        return self._credit() > 0 and not self._silent()
+        return not self._in_order and self._credit() > 0 and not self._silent()
 
     async def _hand_over(self, push: Push, delivery: Delivery, confirmed: bool) -> None:
         """Push a delivery that was leased as it was created."""
@@ -245,7 +256,10 @@ class Consumer:
             if credit < 1 or self._silent() or self._platform.draining.is_set():
                 return False
             room = retry_room(self._capacity, self._set_bytes, [given.size for given in self._outstanding.values()])
+            follows = {given.proof.lease_secret for given in self._outstanding.values()} if self._in_order else None
             try:
+                if follows is not None and await self._must_stand_by(follows):
+                    return False
                 claimed = await deliveries.claim(
                     self._platform,
                     self._subscription_id,
@@ -253,6 +267,7 @@ class Consumer:
                     credit,
                     self._lease,
                     retry_room=room,
+                    follows=follows,
                 )
             except DatabaseError as error:
                 _log.warning("claim failed", **log_fields(error))
@@ -261,10 +276,17 @@ class Consumer:
             if claimed.closed:
                 raise SessionOver(ErrorCode.STATE_CONFLICT, CLOSED)
             self._more, self._window_left = claimed.more, claimed.window_left
+            self._is_standing_by = claimed.is_leased_elsewhere
             wanted = 2 * (len(claimed.deliveries) if claimed.full else self._set_size)
             self._set_size = min(wanted, self._platform.limits.delivery_batch)
             await self._send(claimed.deliveries, claimed.numbers, push)
             return claimed.full or len(claimed.deliveries) == credit
+
+    async def _must_stand_by(self, follows: Collection[Secret]) -> bool:
+        """After a claim that got nothing, only read, so that the active consumer's claims need not wait for locks."""
+        if not self._is_standing_by:
+            return False
+        return await deliveries.is_leased_elsewhere(self._platform, self._subscription_id, follows)
 
     async def _send(self, leased: Sequence[Delivery], numbers: Sequence[int | None], push: Push) -> None:
         """Push the deliveries in one frame, or singly if the consumer knows no sets, or a stored text is damaged."""
@@ -322,7 +344,8 @@ class Consumer:
                 # If the delivery keeps its place in the window, the next claim corrects this number.
                 self._window_left += 1
         await reply(answer)
-        if self._more:
+        # A consumer on another node may have left a new delivery to this one, and does not learn that it is free now.
+        if self._more or (self._in_order and not self._outstanding):
             self._look()
 
     def _renewed(self, verdicts: Verdicts) -> None:
@@ -343,7 +366,8 @@ class Consumer:
 
     def _silent(self) -> bool:
         """Whether the connection is probably dead. Each message shows that it is not."""
-        return self._replaced.notified or now() - self._heard_at > HEARTBEATS_MISSED * self._platform.limits.heartbeat_s
+        beat_s = heartbeat_of(self._platform.limits.heartbeat_s, in_order=self._in_order)
+        return self._replaced.notified or now() - self._heard_at > HEARTBEATS_MISSED * beat_s
 
     def _look(self) -> None:
         for watch in self._watches:

@@ -94,16 +94,26 @@ async def test_a_claim_reads_its_window_and_the_first_of_the_others(filled: tupl
     assert "Table scan" not in tree
 
 
-async def test_a_claim_looks_at_no_more_rows_than_its_window_and_its_room(filled: tuple[Shop, str]) -> None:
+@pytest.mark.parametrize("statement", [sql.CLAIMABLE, sql.CLAIMABLE_IN_ORDER], ids=["any order", "in order"])
+async def test_a_claim_looks_at_no_more_rows_than_its_window_and_its_room(filled, statement) -> None:
     shop, subscription = filled
 
     async def work(tx: Transaction) -> int:
         before = await handler_reads(tx)
-        await tx.fetch(sql.CLAIMABLE, {"subscription_id": subscription, "room": 5})
+        await tx.fetch(statement, {"subscription_id": subscription, "room": 5})
         return await handler_reads(tx) - before
 
     # 5 lookups, 5 candidates, the 60 tried deliveries twice at most, and 180 entries of the window.
     assert await undone(shop.platform.pool, work) <= 310
+
+
+async def test_the_search_for_another_consumers_lease_only_reads_leased_deliveries(filled):
+    shop, subscription = filled
+
+    tree = await plan(shop, sql.LEASED_ELSEWHERE, {"subscription_id": subscription, "digests": ["0" * 64]})
+
+    assert re.findall(r"(\w+ \w+) on deliveries using (\w+)", tree) == [("Index lookup", "ix_deliveries_phase")]
+    assert f"phase = {sql.Phase.LEASED:d}" in tree
 
 
 async def test_looking_for_news_reads_a_few_rows_however_many_there_are(filled: tuple[Shop, str]) -> None:
