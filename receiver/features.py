@@ -11,7 +11,7 @@ from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.core.handler.after_import import call_after_import
+from receiver.core.after_import import call_after_import
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -92,12 +92,15 @@ def variables(given: Mapping[str, str], dsn: object = None, *, stores_results: b
 
 def has_user_code(handler: Any) -> bool:
     """Whether a handler runs code of the user on a connection of ours. An ordinary task has its own."""
+    return bool(getattr(handler, "has_exactly_once", False)) or has_result_functions(handler)
+
+
+def has_result_functions(handler: Any) -> bool:
+    """Whether a handler passes results to a function of the user. With Celery, it also has some of ours."""
     from receiver.core.handler.router import Router, has_functions
 
     if not isinstance(handler, Router):
         return handler is not None
-    if getattr(handler, "has_exactly_once", False):
-        return True
     if getattr(handler, "celery", None) is None:
         return has_functions(handler)
     return bool(import_module("receiver.celery.worker.user_functions").has_user_functions(handler))

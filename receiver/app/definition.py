@@ -28,10 +28,10 @@ from receiver.app.options import TaskDefaults, TaskOptions, parse_app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_queues_exist, parse_queue_names
 from receiver.app.task import Task
 from receiver.core.config.names import DEFAULT_NAME
-from receiver.core.handler import hand_backs
-from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.context.encryption_scope import note_decrypted
 from receiver.core.handler.function import UserFunction
 from receiver.core.handler.router import OTHER_TYPES, NoRoute, Router
+from receiver.core.records import hand_backs
 from receiver.encryption.keys import configured_keys
 from receiver.flows.outcome import has_outcome, parse_result, strip_outcome
 

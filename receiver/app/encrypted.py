@@ -31,8 +31,8 @@ from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.submission import json_of
 from orbit.sdk.usercode.functions import is_pending
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
-from receiver.core.handler.encryption_scope import EncryptionScope, use_encryption_scope
-from receiver.core.handler.guard import Advice
+from receiver.core.context.encryption_scope import EncryptionScope, use_encryption_scope
+from receiver.core.handler.sql.guard import Advice
 from receiver.encryption.cipher import Damaged, argument_digests, decrypt, encrypt, key_id_of
 from receiver.encryption.keys import KEYS_SETTING, read_keys
 from receiver.encryption.logs import conceal_in_logs

@@ -22,7 +22,7 @@ from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.handlers import StopReason
 from orbit.sdk.runner.threads import Threads
 from receiver.app.once import LOST_SUCCESS, TASK_DSN
-from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.core.context.origin import REPLAYED_TASK
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -35,7 +35,7 @@ from orbit.sdk.usercode.definitions import awaited, hint_of, unwritable, warn
 from orbit.sdk.usercode.exceptions import logs_details
 from orbit.sdk.usercode.functions import called, is_awaitable, was_awaited
 from orbit.sdk.usercode.results import Unfit, payload_of, size_of
-from receiver.core.handler.guard import Advice
+from receiver.core.handler.sql.guard import Advice
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable

@@ -30,7 +30,7 @@ from receiver.app.signatures import (
     with_decoded_result,
     with_result_check,
 )
-from receiver.core.handler.encryption_scope import has_decrypted
+from receiver.core.context.encryption_scope import has_decrypted
 from receiver.core.handler.router import STATES
 from receiver.encryption.keys import should_encrypt
 from receiver.flows.outcome import strip_outcome

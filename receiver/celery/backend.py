@@ -38,7 +38,7 @@ from receiver.celery.results import bulk, chords, contents, members
 from receiver.celery.results.waiting import WaitHint
 from receiver.celery.sending import collecting, own_connection
 from receiver.celery.tracer import awaiting, errbacks
-from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.context.encryption_scope import note_decrypted
 from receiver.core.records.outbox.states import NEVER_S
 from receiver.flows.outcome import BackendState
 from receiver.flows.records.results import rows as results

@@ -17,8 +17,12 @@ setup/              the tables, the subscription, and the checks before the firs
 settings            the environment variables
 handler/            the user's function, and the SQLAlchemy objects that it gets
 inbox/              the one transaction over the inbox and the views, and the queue in front of it
+orm/                the application's own SQLAlchemy sessions
+context/            on whose behalf the running code acts
 config/             the parts of the settings that senders also need
 records/            all tables and their migrations, and the core's statements and rows
+after_import        calls a function once a library has been imported
+stored_paths        keeps the paths under which exceptions are stored
 
 These are layers: each imports only those that are listed below it.
 """

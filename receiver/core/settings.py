@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from orbit.mysql.allowance import Allowance
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
+from orbit.mysql.times import LaneTimes
 from orbit.network.loopback import is_loopback
 from orbit.protocol.embedded import CONNECTIONS as NODE_CONNECTIONS
 from orbit.protocol.errors import InvalidValue
@@ -41,8 +42,10 @@ from receiver.core.handler.call import HANDLER_VARIABLE, Handler, OnResult, load
 from receiver.core.handler.function import is_handler_named
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.core.handler.router import Router
+from receiver.core.inbox.outcome import TIMEOUT_VARIABLE
+from receiver.core.inbox.store import LONGEST_CALL_S, STORE_TIMEOUT_S
 from receiver.core.records.schema import CONSUMER_NAME_LENGTH
-from receiver.features import as_handler
+from receiver.features import as_handler, has_result_functions
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -57,6 +60,7 @@ SEPARATE_ORBIT_VARIABLES: Final = (
 """The variables that only a separate Orbit needs."""
 CONNECTIONS_VARIABLE: Final = "RECEIVER_MAX_CONNECTIONS"
 SAME_HANDLER_VARIABLE: Final = "RECEIVER_ACCEPT_SAME_HANDLER"
+ANY_ORDER_VARIABLE: Final = "RECEIVER_ACCEPT_ANY_ORDER"
 EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
 """An internal marker, not a user's setting. `receiver.embedded.access` adds it when Orbit is embedded."""
 
@@ -119,6 +123,10 @@ class ConsumeSettings(Settings):
     """RECEIVER_AUTO_REPLAY, or None if it is not set."""
     batch_size: int | None = None
     """The most results in a transaction, or None if the user has set no limit."""
+    accepts_any_order: bool = False
+    """Whether several processes may call the handler at once, so that its calls have no order."""
+    call_timeout_s: float = STORE_TIMEOUT_S
+    """The time for a transaction with a call."""
     chosen_retention: Retention | Literal["off"] | None = None
     """What the user has set, or None."""
     chosen_message_retention: timedelta | Literal["off"] | None = None
@@ -149,6 +157,21 @@ class ConsumeSettings(Settings):
     def spare_transactions(self) -> int:
         """How many more can be finishing; see `InboxQueue`."""
         return min(MAX_SPARE_TRANSACTIONS, self.allowance.most // 2 - self.transactions)
+
+    @property
+    def has_functions(self) -> bool:
+        """Whether a function of the user gets results."""
+        return has_result_functions(self.handler)
+
+    @property
+    def in_order(self) -> bool:
+        """Whether only one process is active, and applies the results in Orbit's order."""
+        return self.has_functions and not self.accepts_any_order
+
+    @property
+    def lane_times(self) -> LaneTimes:
+        """For the lanes on which the handler is called."""
+        return LaneTimes(work_s=self.call_timeout_s)
 
     @property
     def store_arguments(self) -> dict[str, Any]:
@@ -225,6 +248,8 @@ def load_consume_settings(variables: Mapping[str, str]) -> ConsumeSettings:
         accepts_same_handler=_load_accepts_same_handler(variables),
         auto_replay=_load_auto_replay(variables),
         batch_size=load_batch_size(variables),
+        accepts_any_order=_load_accepts_any_order(variables),
+        call_timeout_s=load_call_timeout(variables),
         mistakes=load_mistakes(variables),
         max_connections=(limit := load_max_connections(variables)),
         allowance=_make_allowance(limit, embedded=settings.embedded),
@@ -267,6 +292,8 @@ def settings_from_arguments(
             accepts_same_handler=_load_accepts_same_handler(variables),
             auto_replay=_load_auto_replay(variables),
             batch_size=load_batch_size(variables),
+            accepts_any_order=_load_accepts_any_order(variables),
+            call_timeout_s=load_call_timeout(variables),
             mistakes=load_mistakes(variables),
             max_connections=(
                 limit := load_max_connections(variables)
@@ -324,6 +351,8 @@ def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
         wants_details,
         _load_auto_replay,
         load_batch_size,
+        _load_accepts_any_order,
+        load_call_timeout,
         load_mistakes,
         load_max_connections,
         _load_retention,
@@ -348,6 +377,8 @@ def check_optional_settings(variables: Mapping[str, str]) -> None:
         wants_details,
         _load_auto_replay,
         load_batch_size,
+        _load_accepts_any_order,
+        load_call_timeout,
         load_mistakes,
         load_max_connections,
         _load_retention,
@@ -434,6 +465,22 @@ def load_batch_size(variables: Mapping[str, str]) -> int | None:
         return None
     if not text.isdecimal() or len(text) > 6 or int(text) == 0:
         raise SettingsError(name, "must be a whole number from 1 to 999999")
+    return int(text)
+
+
+def _load_accepts_any_order(variables: Mapping[str, str]) -> bool:
+    return bool(_load_flag(variables, ANY_ORDER_VARIABLE))
+
+
+def load_call_timeout(variables: Mapping[str, str]) -> float:
+    """Read RECEIVER_CALL_TIMEOUT, in seconds."""
+    text = Environment(variables).optional(TIMEOUT_VARIABLE)
+    if text is None:
+        return STORE_TIMEOUT_S
+    if not text.isdecimal() or len(text) > 3 or not STORE_TIMEOUT_S <= int(text) <= LONGEST_CALL_S:
+        raise SettingsError(
+            TIMEOUT_VARIABLE, f"must be a whole number of seconds from {STORE_TIMEOUT_S:.0f} to {LONGEST_CALL_S}"
+        )
     return int(text)
 
 

@@ -30,7 +30,7 @@ from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import once
 from receiver.app.queues import DEFAULT_QUEUE, parse_queue_name, version_for_queue
 from receiver.app.retries import TASK_RAISED, may_retry, parse_retry_on
-from receiver.core.handler.origin import NotDerivable
+from receiver.core.context.origin import NotDerivable
 from receiver.django import outbox, sending, task_results
 from receiver.django.installed import RECEIVER_APP
 from receiver.django.project import app

@@ -91,7 +91,7 @@ def _check_unlent_use(call: CallScope, alias: str) -> None:
     if not is_django_set_up():  # Django looks at its connections while it loads the models, and cannot begin again
         return
     from orbit.mysql.errors import Kind, StatementFailed
-    from receiver.core.inbox.blameless import REGROUPED
+    from receiver.core.inbox.calls.rescheduled import RUN_ALONE
     from receiver.django.session_settings import possible_aliases
 
     transaction = call.dbapi.transaction
@@ -99,6 +99,6 @@ def _check_unlent_use(call: CallScope, alias: str) -> None:
         if call.dbapi.ended:
             call.dbapi.refuse_late_use()
         transaction.ran_application = True  # so the lane hangs up, and its next connection asks for the settings again
-        raise transaction.doom(StatementFailed(None, Kind.RETRY, REGROUPED))
+        raise transaction.doom(StatementFailed(None, Kind.RETRY, RUN_ALONE))
     if is_django_app_ready() and alias == database_alias():
         call.dbapi.refuse(_OTHER_DATABASE)

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, Final
 import pymysql
 from pymysql.constants import FIELD_TYPE
 
-from receiver.core.handler.cursor import Cursor
+from receiver.core.handler.sql.cursor import Cursor
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.mysql.connection.driver import Result
-    from receiver.core.handler.dbapi import GuardedConnection
-    from receiver.core.handler.pipeline import Outgoing
+    from receiver.core.handler.sql.dbapi import GuardedConnection
+    from receiver.core.handler.sql.pipeline import Outgoing
 
 _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 

@@ -33,11 +33,11 @@ from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called
 from receiver import features
 from receiver.core.handler.current import CURRENT_CALL
-from receiver.core.handler.cursor import class_like
-from receiver.core.handler.dbapi import OPEN_SAVEPOINTS, own_queries
-from receiver.core.handler.ending import log_callback_error
-from receiver.core.handler.guard import WHY_NO_COMMIT, Advice, NotAllowed
 from receiver.core.handler.mistakes import Mistake, MistakeKind
+from receiver.core.handler.running.ending import log_callback_error
+from receiver.core.handler.sql.cursor import class_like
+from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS, own_queries
+from receiver.core.handler.sql.guard import WHY_NO_COMMIT, Advice, NotAllowed
 from receiver.django.cursor import DjangoCursor
 from receiver.django.outbox import NoTransaction
 from receiver.django.query_caches import bypass_query_caches
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from orbit.mysql.connection.application import Application
-    from receiver.core.handler.guard import Savepoint
     from receiver.core.handler.scope import CallScope
-    from receiver.core.inbox.calls import TransactionOutcome
+    from receiver.core.handler.sql.guard import Savepoint
+    from receiver.core.inbox.calls.run import TransactionOutcome
 
     _CommitHook: TypeAlias = tuple[set[str], Callable[[], object], bool]
     """An entry of Django's `run_on_commit`: the ids of the open savepoints, the function, and `robust`."""
@@ -74,7 +74,7 @@ async def lend_transaction(call: CallScope, alias: str, earlier_calls: Sequence[
     block = call.django_state = AtomicBlock(call, alias)
     call.end_callbacks.append(block.end_call)
     if block.has_plugin:
-        call.turn.leave_batch()
+        call.dbapi.leave_batch()
         # In another thread, a cache would not know that an earlier call has changed a row.
         call.thread = earlier_calls[-1].thread if earlier_calls else call.thread
     # By default, asgiref runs all of the ORM's async methods in one thread. A call that waits there for a row would
@@ -240,7 +240,7 @@ def _make_wrapper_class(original_class: type) -> type:
         def _find_compiler(self, find: Callable[[str], type], name: str) -> type:
             """A read that a cache answers sends no statement. But the cache needs a compiler for its key."""
             if name in _READ_COMPILERS:
-                self._block.call.dbapi.read_elsewhere()
+                self._block.call.dbapi.use_elsewhere()
                 bypass_query_caches(self.alias)
             return find(name)
 

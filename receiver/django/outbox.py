@@ -139,7 +139,7 @@ def _expected_database(connection: Any) -> str:
 
 
 def _require_expected_database(connection: Any) -> None:
-    # A handler's connection is always in the workers' database, and a query would make its call run alone.
+    # A handler's connection is always in the workers' database, and a query would cost it a round trip.
     if CURRENT_CALL.get() is None and (expected := _expected_database(connection)):
         with connection.cursor() as cursor:
             tenants.require_current(cursor, expected)

@@ -13,7 +13,7 @@ from typing import Final
 
 from orbit.runtime.advice import as_typed
 from orbit.sdk.errors import InvalidConfiguration
-from receiver.core.handler.guard import Advice
+from receiver.core.handler.sql.guard import Advice
 from receiver.core.inbox.cause import HasSubject
 from receiver.encryption.keys import HOW_TO_MAKE, KEYS_SETTING, Key, configured_keys
 from receiver.outbox.records.inserts import DIGEST_LENGTH

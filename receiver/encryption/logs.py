@@ -14,7 +14,7 @@ from typing import Final
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.records import logs_details
-from receiver.core.handler.encryption_scope import has_decrypted
+from receiver.core.context.encryption_scope import has_decrypted
 
 _LOGGERS: Final = (
     *("celery.app.trace", "celery.app.builtins", "celery.backends.base", "celery.backends.redis"),

@@ -15,10 +15,10 @@ from asgiref.sync import async_to_sync, sync_to_async
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.variables import VARIABLES
 from orbit.sdk.runner.current import ATTEMPT
+from receiver.core.context.origin import ORIGIN
+from receiver.core.handler.checks.watch import checking_statements
 from receiver.core.handler.current import CURRENT_CALL
-from receiver.core.handler.lock_advice import explain_with_lock
-from receiver.core.handler.origin import ORIGIN
-from receiver.core.handler.watch import checking_statements
+from receiver.core.handler.running.lock_advice import explain_with_lock
 from receiver.core.settings import load_mistakes
 from receiver.django.installed import is_django_app_configured, is_django_set_up
 from receiver.exactly_once import connections, first_value, previous_release, stale_arguments

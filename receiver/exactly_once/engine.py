@@ -11,8 +11,8 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from orbit.error_numbers import DEADLOCK, NO_SUCH_SAVEPOINT
-from receiver.core.handler.engine import with_options_of
-from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.sessions.engine import with_options_of
+from receiver.core.handler.sql.guard import NotAllowed
 from receiver.exactly_once.link import CANNOT_END, Link
 from receiver.receipts.guarded import errno_of
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 from sqlalchemy import Engine
 from sqlalchemy.orm import Session
 
-from receiver.core.handler.autoflush import has_changes
-from receiver.core.handler.binding import Connect, SessionBinding, active_binding
-from receiver.core.handler.binds import bind_of, destination_of
+from receiver.core.handler.sessions.autoflush import has_changes
+from receiver.core.orm.binding import Connect, SessionBinding, active_binding
+from receiver.core.orm.binds import bind_of, destination_of
 from receiver.exactly_once.engine import JoinedConnection
 
 if TYPE_CHECKING:

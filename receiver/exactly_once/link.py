@@ -19,11 +19,11 @@ from sqlalchemy.util import await_only
 from sqlalchemy.util.concurrency import in_greenlet
 
 from orbit.mysql.connection.application import READ_SERVER, Server
-from receiver.core.handler.guard import NotAllowed, StatementGuard, is_write
+from receiver.core.handler.checks.watch import writes_to
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE, JOIN, JOIN_INSTEAD
-from receiver.core.handler.timestamps import COLUMNS, MARK, MarkedStatement
-from receiver.core.handler.values import ExpandedList
-from receiver.core.handler.watch import writes_to
+from receiver.core.handler.sql.guard import NotAllowed, StatementGuard, is_write
+from receiver.core.handler.sql.timestamps import COLUMNS, MARK, MarkedStatement
+from receiver.core.handler.sql.values import ExpandedList
 from receiver.exactly_once.parameters import expand, needs_expansion
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.http.tasks import LABELS_MAX
-from receiver.core.handler.origin import ORIGIN, Origin
+from receiver.core.context.origin import ORIGIN, Origin
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final
 
-from receiver.core.handler.timestamps import add_marker
-from receiver.core.handler.values import EMPTY_LIST_SQL, ExpandedList
+from receiver.core.handler.sql.timestamps import add_marker
+from receiver.core.handler.sql.values import EMPTY_LIST_SQL, ExpandedList
 
 _PLACEHOLDER: Final = re.compile(r"%%|%(?:\((?P<name>[^)]*)\))?s")
 
@@ -21,7 +21,7 @@ def needs_expansion(parameters: Any) -> bool:
 def expand(statement: str, parameters: Any) -> tuple[str, Any]:
     """Return a driver's statement and parameters, with a placeholder for each item of an `ExpandedList`.
 
-    A time with a zone becomes a literal with the marker of `receiver.core.handler.timestamps`.
+    A time with a zone becomes a literal with the marker of `receiver.core.handler.sql.timestamps`.
     """
     if not needs_expansion(parameters):
         return statement, parameters

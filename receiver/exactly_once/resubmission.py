@@ -1,4 +1,4 @@
-"""Turn a stored *hand-back* into a task again; see `receiver.core.handler.hand_backs`.
+"""Turn a stored *hand-back* into a task again; see `receiver.core.records.hand_backs`.
 
 The new task is submitted by the hand-back's result function. The inbox accepts each event only once, so either this
 commits, or the function that a receiver of an earlier release has called for it.
@@ -14,10 +14,10 @@ from msgspec import Raw
 
 from orbit.protocol.http.tasks import LABELS_MAX
 from receiver.app.repetition import repeat_attempt
-from receiver.core.handler.hand_backs import handed_back_payload, handed_back_versions
-from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.core.context.origin import REPLAYED_TASK
 from receiver.core.handler.transaction import call_of
 from receiver.core.inbox.store import STORE_TIMEOUT_S
+from receiver.core.records.hand_backs import handed_back_payload, handed_back_versions
 from receiver.core.records.outbox import successors
 from receiver.core.records.outbox.transitions import POINT_TO_TASK_TEXT
 from receiver.exactly_once.origins import origin_label, with_origin_label

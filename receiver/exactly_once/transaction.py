@@ -14,8 +14,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
-from receiver.core.handler.autoflush import autoflush, has_changes
-from receiver.core.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
+from receiver.core.handler.sessions.autoflush import autoflush, has_changes
+from receiver.core.handler.sql.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.core.records import locks
 from receiver.exactly_once.engine import TaskConnection, TaskSession
 from receiver.exactly_once.joining import Join
@@ -65,7 +65,7 @@ class TaskTransaction:
         return fetch_rows(self.connection, statement, parameters)
 
     def lock(self, name: str) -> None:
-        self.connection.exec_driver_sql(locks.lock_name(name))
+        self.connection.exec_driver_sql(locks.lock_rows(locks.rows_of(name)))
 
     @contextmanager
     def join(self, factory: Callable[[], Session]) -> Iterator[Session]:

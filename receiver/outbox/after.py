@@ -14,7 +14,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_key
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.usercode.standins import plain
-from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.core.context.origin import REPLAYED_TASK
 from receiver.core.records.outbox.states import After, RowState, decode_after
 
 MAX_KEYS: Final = 10_000

@@ -15,7 +15,7 @@ from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.json import strict
 from orbit.protocol.keys import random_key
-from receiver.core.handler.origin import ORIGIN, NotDerivable
+from receiver.core.context.origin import ORIGIN, NotDerivable
 from receiver.core.records.outbox.states import DERIVED_PREFIX
 from receiver.outbox.records.inserts import DIGEST_LABEL
 

@@ -33,8 +33,8 @@ from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import reraising_interruption
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
+from receiver.core.context.origin import ORIGIN, REPLAYED_TASK
 from receiver.core.handler.current import CURRENT_CALL
-from receiver.core.handler.origin import ORIGIN, REPLAYED_TASK
 from receiver.core.records.outbox.order import head_start_s
 from receiver.core.records.outbox.replayed import unchecked_reason
 from receiver.core.records.outbox.states import MAY_EXIST, NO_QUEUE, RowState, is_derived, without_keys

@@ -24,7 +24,7 @@ from orbit.error_numbers import NO_SUCH_SAVEPOINT
 from orbit.runtime.logs import get_logger
 from orbit.sdk import InvalidRequest
 from receiver.core.handler.current import BEFORE_SUBMIT_CHECKS, CURRENT_CALL
-from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.sql.guard import NotAllowed
 from receiver.core.records.outbox.advice import outbox_advice
 from receiver.outbox import after, placement, tenants
 from receiver.outbox.autocommit import has_autocommit

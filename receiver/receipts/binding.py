@@ -17,7 +17,7 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session
 
-from receiver.core.handler.binding import Connect, SessionBinding, active_binding
+from receiver.core.orm.binding import Connect, SessionBinding, active_binding
 from receiver.receipts.commits import warn_about_commit
 from receiver.receipts.pending_work import SESSION_CONNECTIONS, WRITING_TRANSACTIONS, is_write
 from receiver.receipts.runs import logged_error

@@ -25,7 +25,7 @@ from orbit.error_numbers import CONNECTION_LOST, DEADLOCK, DUPLICATE_KEY, LOCK_W
 from orbit.sdk.runner.current import CancelledOnRequest, Interruption, Stopped, reraising_interruption
 from orbit.sdk.runner.transactions import AttemptEnded
 from orbit.sdk.usercode.functions import called, close, is_awaitable
-from receiver.core.handler.encryption_scope import has_decrypted
+from receiver.core.context.encryption_scope import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
 from receiver.receipts.callbacks import CallbackRecord

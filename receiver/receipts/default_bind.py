@@ -13,7 +13,7 @@ from typing import Any, Final
 from sqlalchemy import Engine, TableClause, inspect
 from sqlalchemy.exc import InvalidRequestError
 
-from receiver.core.handler.binds import bind_for_write, declared_binds
+from receiver.core.orm.binds import bind_for_write, declared_binds
 
 _WARNED: Final = Event()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Final, NamedTuple
 
-from receiver.core.handler.encryption_scope import has_decrypted
+from receiver.core.context.encryption_scope import has_decrypted
 from receiver.receipts.records.receipts import note_step_of
 
 SEPARATE_KEY_PREFIX: Final = "function "

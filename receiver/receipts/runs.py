@@ -34,7 +34,7 @@ from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveW
 from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
 from orbit.sdk.runner.review import NeedsReview
 from receiver.core.config.names import DSN_VARIABLE
-from receiver.core.handler.origin import ORIGIN, REPLAYED_TASK
+from receiver.core.context.origin import ORIGIN, REPLAYED_TASK
 from receiver.django.own_pool import get_pool
 from receiver.receipts.content import Conflict, differs
 from receiver.receipts.receipt_cache import ReceiptCache

@@ -23,8 +23,8 @@ from sqlalchemy.util import await_only
 
 from orbit.error_numbers import NO_SUCH_TABLE, TABLE_DENIED
 from orbit.sdk.runner.current import reraising_interruption
-from receiver.core.handler.binding import SessionBinding, active_binding
-from receiver.core.handler.binds import AmbiguousBind, bind_of
+from receiver.core.orm.binding import SessionBinding, active_binding
+from receiver.core.orm.binds import AmbiguousBind, bind_of
 from receiver.outbox import outages
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.records.sqlalchemy_insert import to_named_style

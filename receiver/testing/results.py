@@ -22,7 +22,7 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.calls import COMMIT_RESERVE_S
+from receiver.core.inbox.calls.run import COMMIT_RESERVE_S
 from receiver.core.inbox.outcome import HandlerFailed, Outcome
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.inbox.unchecked import UncheckedStore

@@ -41,7 +41,7 @@ def test_every_handler_is_compared_with_the_release(release, observe):
 
 @pytest.mark.long
 def test_a_value_that_is_stored_differently_is_found(release, observe, tmp_path):
-    changed = changed_copy(tmp_path, ("receiver/core/handler/values.py", "value.astimezone(UTC)", "value"))
+    changed = changed_copy(tmp_path, ("receiver/core/handler/sql/values.py", "value.astimezone(UTC)", "value"))
     found = differences(observe(release, "handlers.py"), observe(changed, "handlers.py"))
     assert {name for name, _ in found} == {"string: datetime with a zone"}
     assert found["string: datetime with a zone", "rows"] == (

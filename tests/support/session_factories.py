@@ -7,7 +7,7 @@ import pytest
 
 @pytest.fixture(autouse=True)
 def forget_session_factories(monkeypatch):
-    if factories := sys.modules.get("receiver.core.handler.factories"):
+    if factories := sys.modules.get("receiver.core.handler.checks.factories"):
         factories._factories.clear()
         find = factories._application_classes
         earlier = set(find(factories.Session))

@@ -29,13 +29,13 @@ from kombu.utils import json
 
 from orbit.protocol.encrypted import ENCRYPTED
 from receiver.celery.messages import envelope, first_sent, steps
-from receiver.core.handler.current import CURRENT_CALL
-from receiver.core.handler.encryption_scope import (
+from receiver.core.context.encryption_scope import (
     ENCRYPTION_SCOPE,
     EncryptionScope,
     note_decrypted,
     use_encryption_scope,
 )
+from receiver.core.handler.current import CURRENT_CALL
 from receiver.encryption.cipher import encrypt, key_id_of
 from receiver.encryption.keys import configured_keys, encrypts_all, should_encrypt
 from receiver.encryption.logs import conceal_in_logs

@@ -18,8 +18,8 @@ from receiver.celery.messages.conversion import find_exactly_once_task, is_exact
 from receiver.celery.sending.writing import defer_successors
 from receiver.celery.tracer import awaiting, errbacks, receipts
 from receiver.celery.tracer.run import TracedRun
-from receiver.core.handler.guard import NotAllowed
-from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.core.context.origin import REPLAYED_TASK
+from receiver.core.handler.sql.guard import NotAllowed
 from receiver.exactly_once.first_value import IGNORED
 
 if TYPE_CHECKING:

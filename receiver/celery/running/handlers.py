@@ -34,9 +34,9 @@ from receiver.celery.running.execution import TaskExecution
 from receiver.celery.sending import outages, revoking, writing
 from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.celery.tracer import errbacks
-from receiver.core.handler import hand_backs
-from receiver.core.handler.origin import ORIGIN, Origin
+from receiver.core.context.origin import ORIGIN, Origin
 from receiver.core.inbox.cause import RESTORE_KEY_ADVICE
+from receiver.core.records import hand_backs
 from receiver.encryption.cipher import Damaged, KeyMissing, max_ciphertext_length
 from receiver.exactly_once import first_value
 from receiver.exactly_once.origins import with_origin_label

@@ -26,7 +26,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from receiver.celery.sending import blocks, deferred, sessions, uncommitted
 from receiver.celery.sending.transactions import FOR_TASK, Work, work_of
-from receiver.core.handler.binds import declared_binds
+from receiver.core.orm.binds import declared_binds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

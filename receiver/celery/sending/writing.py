@@ -28,8 +28,8 @@ from receiver.celery.messages.conversion import build_submission
 from receiver.celery.messages.steps import is_successor
 from receiver.celery.sending import blocks, collecting, late_retries, misspelt, outages, own_connection, unsupported
 from receiver.celery.sending.transactional import is_transactional
+from receiver.core.context.origin import ORIGIN
 from receiver.core.handler.current import CURRENT_CALL
-from receiver.core.handler.origin import ORIGIN
 from receiver.django.installed import django_settings, is_django_app_configured
 from receiver.outbox.records.inserts import CompanionWrite
 from receiver.outbox.request import QUEUE_VARIABLE, build_row, resolve_queue_id, with_payload_comparison

@@ -51,9 +51,9 @@ from receiver.celery.tracer import aio_pool, awaiting
 from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, TracedRun
 from receiver.celery.transport import Transport
 from receiver.celery.worker.gate import CeleryGate
-from receiver.core.handler import hand_backs
 from receiver.core.handler.function import UserFunction
 from receiver.core.handler.router import STATES, Router
+from receiver.core.records import hand_backs
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -196,13 +196,14 @@ class TaskRegistrar:
 
     async def _on_resolved_as_success(self, task: Any, tx: Transaction, event: Event) -> None:
         """Handle an operator's decision that a task has succeeded. Its chain goes on with the value that they gave."""
-        from receiver.core.handler import running, transaction  # a process that only defines tasks needs no SQLAlchemy
+        from receiver.core.handler import transaction  # a process that only defines tasks needs no SQLAlchemy
+        from receiver.core.handler.running import invoke
 
         if self._handlers.has_our_backend(task):
             await announcing.send_announcement(tx, event, task, has_backend=True)
         # Also call the result function that an ordinary success would have got, such as the task's `on_success`.
         if (function := self._app.own_function_for(event)) is not None:
-            await running.run(function, transaction.call_of(tx), [event])
+            await invoke.run(function, transaction.call_of(tx), [event])
 
     async def _dispatch_by_task_label(self, tx: Transaction, event: Event) -> None:
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))

@@ -28,7 +28,7 @@ from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import Store
 from receiver.core.observe.backlog import read_backlog
 from receiver.core.quarantine.refusal import explain_refusal
-from receiver.core.quarantine.retry import BY_HAND_S, BY_HAND_TIMES, record_failure, retry_in_order
+from receiver.core.quarantine.retry import by_hand_times, record_failure, retry_in_order
 from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.quarantine import QuarantineState
 from receiver.core.repair import reports
@@ -168,12 +168,13 @@ class _Writer(NamedTuple):
     quarantine: Quarantine
     store: Store
     batch_size: int | None
+    budget_s: float
     admission: Admission
     fence: Fence
 
     async def retry(self, delivery_ids: Sequence[str], *, are_named: bool) -> AsyncGenerator[Retried]:
         """Like `retry_in_order`, for any number of events. Raises Refusal if none of them may be stored now."""
-        async with InboxQueue(self.store, batch_size=self.batch_size, budget_s=BY_HAND_S, in_order=True) as queue:
+        async with InboxQueue(self.store, batch_size=self.batch_size, budget_s=self.budget_s, sequential=True) as queue:
             for start in range(0, len(delivery_ids), _PAGE_SIZE):
                 page = delivery_ids[start : start + _PAGE_SIZE]
                 await self._check()
@@ -204,12 +205,15 @@ async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[_Writer]:
         if subscription is not None:  # Orbit answers
             await refuse_before_replay(lane, settings)
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
+    times = by_hand_times(settings.call_timeout_s)
     async with (
-        Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry", hosts=hosts) as lane,
-        Lane(settings.dsn, BY_HAND_TIMES, name="receiver-retry-aside", hosts=hosts) as side_lane,
+        Lane(settings.dsn, times, name="receiver-retry", hosts=hosts) as lane,
+        Lane(settings.dsn, times, name="receiver-retry-aside", hosts=hosts) as side_lane,
     ):
         store = Store(lane, **admission.for_store)
-        yield _Writer(Quarantine(side_lane, **settings.scope), store, settings.batch_size, admission, fence)
+        yield _Writer(
+            Quarantine(side_lane, **settings.scope), store, settings.batch_size, times.work_s, admission, fence
+        )
 
 
 async def _report_stored(settings: ConsumeSettings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:

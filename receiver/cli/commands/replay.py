@@ -213,7 +213,8 @@ async def _pass_unhandled(
 ) -> ReplayCounts:
     counts = ReplayCounts()
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
-    async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-replay", hosts=hosts) as lane:
+    times = LaneTimes(statement_s=BUDGET_S, work_s=max(BUDGET_S, settings.call_timeout_s))
+    async with Lane(settings.dsn, times, name="receiver-replay", hosts=hosts) as lane:
         replayer = UnhandledReplay(client, lane, settings, admission, counts)
         counts.missing = await replayer.count()
         if request.dry_run:

@@ -37,7 +37,7 @@ from receiver.core.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
 from receiver.core.repair.reprocess.tables import check_write
 from receiver.core.repair.reprocess.writers import require_current_name, require_only_writer
 from receiver.core.repair.verify.reading import TableReader
-from receiver.core.settings import load_batch_size, load_mistakes, load_settings, warn_of_weak_tls
+from receiver.core.settings import load_batch_size, load_call_timeout, load_mistakes, load_settings, warn_of_weak_tls
 from receiver.core.setup.patches import require_write_guards
 from receiver.core.setup.startup import check_essentials
 from receiver.core.setup.tables import ALL_TABLES, check_tables
@@ -60,6 +60,7 @@ class _Request(NamedTuple):
     function: OnResult
     handler: Handler
     batch_size: int | None
+    budget_s: float
     dry_run: bool
     show_traceback: bool
 
@@ -148,7 +149,8 @@ def _load_and_run(name: str, options: Options, *, dry_run: bool) -> None:
         reader=f"reprocess {settings.consumer_name} {name}",
         restrict=partial(check_write, options.tables) if options.tables else None,
     )
-    request = _Request(name, options, function, handler, read_settings(load_batch_size), dry_run, show_traceback)
+    batch_size, budget_s = read_settings(load_batch_size), max(BUDGET_S, read_settings(load_call_timeout))
+    request = _Request(name, options, function, handler, batch_size, budget_s, dry_run, show_traceback)
     counts = run_or_exit(_reprocess(settings, request))
     write_lines(
         f"{'would_process' if dry_run else 'processed'}={counts.processed} stale={counts.stale} pruned={counts.pruned}"
@@ -161,7 +163,8 @@ async def _reprocess(settings: Settings, request: _Request) -> Position:
     """Run the function over the events. Return the final position, which also has the counts."""
     options = request.options
     kind, statement_s = (Rebuild, LONGEST_STEP_S) if options.tables else (ReprocessRun, BUDGET_S)
-    async with Lane(settings.dsn, LaneTimes(statement_s=statement_s), name="receiver-reprocess") as lane:
+    times = LaneTimes(statement_s=statement_s, work_s=request.budget_s)
+    async with Lane(settings.dsn, times, name="receiver-reprocess") as lane:
         await _check_start(lane, settings, request)
         async with TableReader(settings.dsn) as reader:
             row_count = await reader.estimate_rows()
@@ -171,6 +174,7 @@ async def _reprocess(settings: Settings, request: _Request) -> Position:
                     *(lane, index, settings.scope, request.name, request.handler),
                     options=options,
                     batch_size=request.batch_size,
+                    budget_s=request.budget_s,
                 )
                 position = await job.begin(dry_run=request.dry_run)
                 if position.finished:

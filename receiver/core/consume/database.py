@@ -43,7 +43,7 @@ async def open_database(settings: ConsumeSettings) -> AsyncIterator[Database]:
     hosts = Hosts(dsn.hosts, admit=admission.admit_connection, guard=fence.guard)
     transactions = settings.transactions + settings.spare_transactions
     async with (
-        LanePool(dsn, transactions, name="receiver", hosts=hosts, allowance=allowance) as lanes,
+        LanePool(dsn, transactions, settings.lane_times, name="receiver", hosts=hosts, allowance=allowance) as lanes,
         Lane(dsn, name="receiver-probe", hosts=hosts, allowance=allowance) as probe_lane,
         Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as quarantine_lane,
     ):

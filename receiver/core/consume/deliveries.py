@@ -37,7 +37,10 @@ if TYPE_CHECKING:
 
 
 class DeliveryHandler:
-    """The consumer's callback for a batch of deliveries. Any number of calls can run at once."""
+    """The consumer's callback for a batch of deliveries. Any number of calls can run at once.
+
+    If the leases are renewed, the consumer must pass each new deadline to `renew`.
+    """
 
     def __init__(
         self,
@@ -47,12 +50,20 @@ class DeliveryHandler:
         *,
         name: str,
         subscription_id: str,
+        is_renewed: bool = False,
     ) -> None:
         self._queue = queue
         self._tally = tally
         self._reporter = FailureReporter(queue.health, tally, keep)
         self._name = name
         self._subscription_id = subscription_id
+        self._is_renewed = is_renewed
+        self._entries: dict[str, Entry] = {}
+        """The undecided ones, by the ids of their deliveries."""
+
+    def renew(self, delivery_id: str, deadline: float) -> None:
+        if (entry := self._entries.get(delivery_id)) is not None:
+            entry.renew(deadline)
 
     async def __call__(self, deliveries: Sequence[Delivery], end: End) -> None:
         """Store the events, and call `end` for each delivery as soon as its event is decided.
@@ -75,16 +86,20 @@ class DeliveryHandler:
                 deadline=delivery.deadline + clock_offset_s,
                 attempt=delivery.attempt,
                 epoch=delivery.epoch,
-                low_priority=_was_tried(delivery),
+                low_priority=delivery.delayed,
+                was_tried=_was_tried(delivery),
+                is_renewed=self._is_renewed,
             )
             for position, delivery in enumerate(deliveries)
         }
+        self._entries |= {deliveries[position].delivery_id: entry for position, entry in undecided.items()}
         try:
             async with aclosing(self._queue.put(list(undecided.values()))) as decisions:
                 async for decision, entries in decisions:
                     decided = [deliveries[entry.position] for entry in entries]
                     for entry in entries:
                         del undecided[entry.position]
+                        self._entries.pop(deliveries[entry.position].delivery_id, None)
                         if spans:
                             _end_spans(*spans[entry.position], decision)
                     if isinstance(decision, Acknowledge):
@@ -96,9 +111,12 @@ class DeliveryHandler:
                         end(decided, _exception_for_sdk(decision))
         except asyncio.CancelledError as error:
             for position, entry in undecided.items():
+                self._entries.pop(deliveries[position].delivery_id, None)
                 self._reporter.report_cancelled(entry)
                 for span in reversed(spans[position]) if spans else ():
                     span.end(type(error).__name__)
+            if self._queue.in_order:  # otherwise, all results would wait for the end of these leases
+                end([deliveries[position] for position in undecided], RetryLater(0, started=False))
             raise
 
     def invalid(self, delivery: InvalidDelivery) -> None:

@@ -33,7 +33,7 @@ from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
-from orbit.runtime.progress import watched
+from orbit.runtime.progress import idle, watched
 from orbit.sdk import ErrorCode, HTTPError, OrbitError
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.core.consume.reporting import ExceptionFields, report_stored
@@ -69,6 +69,8 @@ PROBE_INTERVAL_S: Final = 15.0
 TAKE_OVER_INTERVAL_S: Final = 1.0
 EMBEDDED_TAKE_OVER_INTERVAL_S: Final = 10.0
 """Longer, because with an embedded Orbit, the application's database server also answers all of Orbit's queries."""
+PROBE_PAUSE_FACTOR: Final = 12
+"""A probe holds up the results of all processes. So the next round also waits so many times as long as it has taken."""
 MAX_CAUSES_PER_ROUND: Final = 16
 """Each round tries at most this many causes. If there are more, it chooses at random."""
 TAKE_OVER_BATCH_SIZE: Final = 64
@@ -104,6 +106,7 @@ class EarlyRetry:
         self._has_adopted = False
         self._exception_fields = ExceptionFields()
         self._may_discard = True
+        self._probes_s = 0.0
         self._requests_for_others: set[str] = set()
         """The requests whose function this process lacks, so that it reads their events only once."""
 
@@ -203,6 +206,9 @@ class EarlyRetry:
         has_failures = True
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
+            with idle():
+                await asyncio.sleep(PROBE_PAUSE_FACTOR * min(self._probes_s, PROBE_INTERVAL_S))
+            self._probes_s = 0.0
             if is_held_back():
                 continue
             with suppress(DatabaseError):  # a delivery's transaction knows nothing of the quarantine
@@ -238,7 +244,10 @@ class EarlyRetry:
             group.event_id: group.cause for group in random.sample(groups, min(MAX_CAUSES_PER_ROUND, len(groups)))
         }
         events = [event async for event in fetch_events(self._client, self._subscription_id, list(cause_by_event))]
-        for event_id, decision in (await self._try_to_store(events, largest_batch=1)).items():
+        started_at = time.monotonic()
+        decisions = await self._try_to_store(events, largest_batch=1)
+        self._probes_s = time.monotonic() - started_at
+        for event_id, decision in decisions.items():
             if isinstance(decision, Acknowledge):
                 await self._make_due(cause_by_event[event_id])
         return True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -62,27 +63,37 @@ async def open_event_path(
         settings.transactions,
         spare_transactions=settings.spare_transactions,
         batch_size=settings.batch_size,
+        budget_s=settings.call_timeout_s,
         draining=draining,
         find_discarded=None if settings.inbox_only else quarantine.discarded_among,
+        in_order=settings.in_order,
     )
     tally = Tally()
-    standby = Standby(tally, store.has_stored_within)
+    standby = Standby(tally, store.has_stored_within, queue)
     delivery_handler = DeliveryHandler(
         queue,
         tally,
         (lambda *_: None) if settings.inbox_only else quarantine_writer.keep,
         name=settings.consumer_name,
         subscription_id=settings.subscription_id,
+        is_renewed=settings.has_functions,
     )
     consumer = EventConsumer(
         client,
         settings.subscription_id,
         SetHandler(
-            delivery_handler, MAX_CAPACITY, MAX_IN_FLIGHT_BYTES, lambda: min(queue.capacity(), standby.capacity)
+            delivery_handler,
+            MAX_CAPACITY,
+            MAX_IN_FLIGHT_BYTES,
+            lambda: min(queue.capacity(), standby.capacity),
+            on_renewed=delivery_handler.renew,
+            in_order=settings.in_order,
+            on_rewound=queue.rewound,
         ),
         concurrency=_max_in_flight(settings.handler),
         prefetch=0,
-        renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
+        # Without calls, a transaction is much shorter than a lease, and the queue keeps all tries within it.
+        renew_s=math.inf if settings.has_functions else 0,
         on_invalid=delivery_handler.invalid,
     )
     async with queue, quarantine_writer.running():

@@ -10,7 +10,7 @@ from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.core.inbox.cause import KEY_MISSING, RESTORE_KEY_ADVICE, WATCHDOG_ADVICE
-from receiver.core.inbox.decision import CONNECTION_TRIES, Acknowledge, Pause, QueueTimeout, Release
+from receiver.core.inbox.decision import CONNECTION_TRIES, Acknowledge, Pause, QueueTimeout, Release, TypeHangs
 from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.outcome import (
     FIX_HANDLER_ADVICE,
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 MAX_CAUSES: Final = 1000
 """How many causes are remembered. It only bounds the memory: after so many, their stacks are logged once more."""
 
+_OVERTAKEN: Final = "later results go first. If this one must not overwrite them, the handler needs a version column"
 _AFTER_DEPLOY: Final = "nothing, if a newer release knows this task: the result waits for one of its processes"
 
 _LOGGER: Final = "receiver.consume.deliveries"  # users' filters know this name
@@ -116,11 +117,13 @@ class FailureReporter:
         # An event is postponed if it was not its fault that it could not be stored in time, so it keeps its attempt.
         postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
         if isinstance(decision, Release) and postponed and not is_due_to_outage:
-            was_blocked = bool(decision.delay_s) and not isinstance(error, QueueTimeout)
+            was_blocked = bool(decision.delay_s) and type(error) is not QueueTimeout
             if was_blocked and isinstance(error, NotCommitted) and error.errno is not None:
                 fields["reason"] = "another transaction locks a row, a table or a name of lock() that it needs"
-            elif was_blocked:
-                fields["reason"] = "its call is unusually slow, as when it waits for a locked row or another service"
+            elif isinstance(error, TypeHangs):
+                fields["reason"] = error.reason
+            if was_blocked and entry.is_in_line:
+                fields["todo"] = _OVERTAKEN
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **fields}
             log_each(_LOGGER, "warning" if was_blocked else "debug", "event postponed", [row])
             return

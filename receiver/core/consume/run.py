@@ -91,7 +91,7 @@ async def consume(
         _log.info("stopped before any delivery was taken")
         return
     async with (
-        HangWatch(shutdown.drain).watching() as hangs,
+        HangWatch(shutdown.drain, settings.call_timeout_s).watching() as hangs,
         client,
         open_database(settings) as database,
         open_event_path(settings, client, database, draining=shutdown.drain) as path,
@@ -118,6 +118,7 @@ async def consume(
             consumer_name=settings.consumer_name,
             handler=_name_in_log(settings.handler),
             batch_size=settings.batch_size,
+            in_order=settings.in_order,
         )
         try:
             async with while_ready(services.monitor):

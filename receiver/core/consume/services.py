@@ -19,6 +19,7 @@ from receiver.core.consume.path import EventPath
 from receiver.core.inbox.store import Store
 from receiver.core.observe.backlog import read_backlog
 from receiver.core.observe.hangs import HangWatch
+from receiver.core.observe.lag import LagWatch
 from receiver.core.observe.mistakes import keep_recording_mistakes
 from receiver.core.observe.monitor import Monitor
 from receiver.core.repair.reports import keep_reporting_stored
@@ -67,6 +68,7 @@ class Services:
         self._loss_watch = self._create_loss_watch(self.loss_check)
         hangs.is_outage = lambda: path.queue.health.outage
         self.has_metrics = has_metrics
+        self._lag_watch = LagWatch(path.queue.read_lag)
         self.monitor = self._create_monitor(hangs)
         database.fence.after_restore = self._loss_watch.hold_back
         if settings.handler is not None:
@@ -111,6 +113,8 @@ class Services:
             self._early_retry.run(embedded=settings.embedded, is_held_back=self._is_held_back),
             self._early_retry.follow_requests(self.draining, self._is_held_back),
             path.standby.run(self._pause_or_resume),
+            path.standby.follow_hand_overs(self._pause_or_resume),
+            self._lag_watch.run(lanes, settings.scope, fence),
             keep_recording_mistakes(settings.mistakes, lanes, settings.scope),
             *(loop for service in self.monitor.services for loop in service.loops()),
             fence.follow_storing(lanes),
@@ -170,6 +174,7 @@ class Services:
             loss=self._loss_watch,
             read_backlog=partial(read_backlog, self.client, settings.subscription_id, quarantine),
             hangs=hangs,
+            lag=self._lag_watch,
             consumer=path.consumer,
             store=path.store,
             quarantine=quarantine,

@@ -23,6 +23,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from sqlalchemy.exc import StatementError
@@ -41,26 +43,26 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
-from receiver.core.handler import running
-from receiver.core.handler.awaits import collect_unawaited_coroutines
+from receiver.core.context.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, use_encryption_scope
+from receiver.core.context.origin import ORIGIN, NotDerivable, Origin
+from receiver.core.handler.batching import CallRecorder
+from receiver.core.handler.checks.awaits import collect_unawaited_coroutines
+from receiver.core.handler.checks.unwritten import OwnSessions, install_session_hooks
+from receiver.core.handler.checks.watch import install_hooks, report_late_write
 from receiver.core.handler.current import AFTER_CALL_HOOKS, BEFORE_CALL_HOOKS, CURRENT_CALL
-from receiver.core.handler.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, use_encryption_scope
-from receiver.core.handler.ending import run_outcome_callbacks
 from receiver.core.handler.function import UserFunction, why_not_a_handler
-from receiver.core.handler.guard import Advice, NotAllowed
-from receiver.core.handler.habits import Habits, case_of
-from receiver.core.handler.lasting_tables import LastingWriteCheck, known_lasting_tables
 from receiver.core.handler.mistakes import Mistakes
-from receiver.core.handler.origin import ORIGIN, NotDerivable, Origin
-from receiver.core.handler.pipeline import Pipeline, pipeline_of
-from receiver.core.handler.queued import Owner
+from receiver.core.handler.profiles import Profiles
 from receiver.core.handler.router import NoRoute, Router, follow_up_writer_of, line_of_router, prepare_events, route
+from receiver.core.handler.running import invoke
+from receiver.core.handler.running.ending import run_outcome_callbacks
 from receiver.core.handler.scope import begin_call
+from receiver.core.handler.sql.guard import Advice, NotAllowed
+from receiver.core.handler.sql.nontransactional import NontransactionalWriteCheck, known_nontransactional_tables
+from receiver.core.handler.sql.pipeline import Pipeline, pipeline_of
+from receiver.core.handler.sql.queued import Owner
 from receiver.core.handler.transaction import OnResult, Transaction
-from receiver.core.handler.turn import Turn
-from receiver.core.handler.unwritten import OwnSessions, install_session_hooks
-from receiver.core.handler.watch import find_user_line, install_hooks, report_late_write
-from receiver.core.inbox.blameless import REGROUPED
+from receiver.core.inbox.calls.rescheduled import RUN_ALONE
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.records.outbox.advice import outbox_advice
 from receiver.features import as_handler
@@ -71,23 +73,17 @@ if TYPE_CHECKING:
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
     from receiver.core.handler.scope import CallScope
-    from receiver.core.inbox.calls import TransactionOutcome
-    from receiver.core.inbox.habit import Habit
+    from receiver.core.inbox.calls.profile import CallProfile
+    from receiver.core.inbox.calls.run import TransactionOutcome
 
 __all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "why_not_a_handler"]
 
 HANDLER_VARIABLE: Final = "RECEIVER_HANDLER"
 
-_MAX_MOVES: Final = 3
-"""How often a call is repeated at most in order to move a function; see `running`.
-
-Each function moves only once, but a handler that builds a new router in each call has new functions every time.
-"""
-
 _AFTER_DUE_TIMERS_S: Final = 0.001
 """Any sleep but that of 0 s is a timer, and so ends after those that are already due."""
 
-_LIBRARY_MODULES: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.core.handler.")
+_LIBRARY_MODULES: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.core.")
 """An error that was raised in one of these is reported at the definition of the user's function instead."""
 _NEEDS_SETUP: Final = (
     'uses the models of Django, so call django.setup() before it imports them. Or add "receiver.django" to'
@@ -116,7 +112,7 @@ def load_handler(name: str) -> OnResult:
 
 
 class Handler:
-    """A user's function or Router, in the form that the inbox calls. See `receiver.core.inbox.calls.Dispatcher`."""
+    """A user's function or Router, in the form that the inbox calls. See `receiver.core.inbox.calls.run.Dispatcher`."""
 
     def __init__(
         self,
@@ -134,7 +130,7 @@ class Handler:
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
-        self._habits = Habits()
+        self._profiles = Profiles()
         self._garbage = CollectionBySize()
         self._write_follow_ups = follow_up_writer_of(handler) if isinstance(handler, Router) else None
 
@@ -143,39 +139,28 @@ class Handler:
         return self._write_follow_ups is not None
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
-        """Group the events into calls: one for each event, and one for all events of a batch function.
-
-        The calls are in the order of their first events.
-        """
-        calls: dict[object, list[Event]] = {}
+        """Group the events into calls, in their order: one for each event, and one for a run of a batch function's."""
+        needing_call = []
         for event in events:
             try:
                 function = self.function_for(event)
             except HandlerFailed:
                 return [[event]]  # it fails the transaction, so no other call is worth making
             if function is not None:
-                calls.setdefault(function if function.batch else event.event_id, []).append(event)
-        return list(calls.values())
+                needing_call.append((function if function.batch else event.event_id, event))
+        return [[event for _, event in run] for _, run in groupby(needing_call, itemgetter(0))]
 
-    def habit_of(self, event: Event) -> Habit:
-        return self._habits.of(case_of(event))
+    def profile_of(self, event: Event) -> CallProfile:
+        return self._profiles.of(event)
 
     async def statements_of(self, transaction: mysql.Transaction) -> Pipeline:
         return await pipeline_of(transaction)
 
-    async def invoke(
-        self,
-        transaction: mysql.Transaction,
-        events: Sequence[Event],
-        waiting: list[CallScope],
-        *,
-        undoable: bool = False,
-    ) -> None:
+    async def invoke(self, transaction: mysql.Transaction, events: Sequence[Event], waiting: list[CallScope]) -> None:
         """Call the user's function for the events. After any exception, the caller must roll the transaction back.
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
-        that error. Raises NeedsSavepoint if the call must be repeated (see `running`), has already sent SQL, and is not
-        `undoable`. Raises HandlerFailed for everything else, which names an earlier call's event if that has queued the
+        that error. Raises HandlerFailed for everything else, which names an earlier call's event if that has queued the
         failed statement. Safe to cancel.
 
         A call that has callbacks for the transaction's outcome is appended to `waiting`, also after an exception.
@@ -194,41 +179,32 @@ class Handler:
         install_session_hooks()
         to_failure = partial(_failure_of_call, function, events[0], encryption)
         pipeline, owner = await pipeline_of(transaction), Owner(events, to_failure)
-        lasting_writes = await self._lasting_write_check(transaction)
-        moved: dict[UserFunction, Exception | None] = {}
-        while True:
-            turn = Turn(pipeline, self._habits, events)
-            if turn.begin():
-                await pipeline.flush()
-            call = await begin_call(pipeline, turn, owner, self._mistakes)
-            call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
-            call.context.run(ENCRYPTION_SCOPE.set, encryption)
-            call.moved = moved
-            call.dbapi.on_late = partial(report_late_write, call, function)
-            call.dbapi.find_line = partial(find_user_line, call)
-            call.dbapi.undoable, call.dbapi.restrict = undoable, self._restrict
-            call.dbapi.lasting_writes = lasting_writes
-            raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
-            if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
-                break
-            await call.dbapi.undo()
-            moved[call.misplaced.function] = call.misplaced.awaitable_error
-        if lasting_writes is not None and await lasting_writes.was_outdated(transaction):
-            raise transaction.doom(StatementFailed(None, Kind.RETRY, REGROUPED))  # repeats the call without blame
+        write_check = await self._nontransactional_write_check(transaction)
+        recorder = CallRecorder(transaction, pipeline.turn, [self._profiles.of(event) for event in events])
+        if recorder.begin():
+            await pipeline.flush()
+        call = await begin_call(pipeline, recorder, owner, self._mistakes)
+        call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
+        call.context.run(ENCRYPTION_SCOPE.set, encryption)
+        call.dbapi.on_late = partial(report_late_write, call, function)
+        call.dbapi.restrict, call.dbapi.nontransactional_writes = self._restrict, write_check
+        raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
+        if write_check is not None and await write_check.was_outdated(transaction):
+            raise transaction.doom(StatementFailed(None, Kind.RETRY, RUN_ALONE))  # repeats the call without blame
         _raise_if_failed(pipeline, owner, raised, recorded_failure)
         if call.outcome_callbacks:
-            turn.leave_batch()
-        if turn.needs_probe:
-            turn.note_probe(has_lasting_write=await pipeline.has_lasting_write())
-        turn.note_success()
+            recorder.leave_batch()
+        if recorder.needs_probe:
+            recorder.note_probe(is_transactional=await pipeline.is_transactional())
+        recorder.note_success()
         await call.dbapi.clean_up()
         if pipeline.is_full:
             await pipeline.flush()
 
-    async def _lasting_write_check(self, transaction: mysql.Transaction) -> LastingWriteCheck | None:
+    async def _nontransactional_write_check(self, transaction: mysql.Transaction) -> NontransactionalWriteCheck | None:
         if self._mistakes.accept_outside_writes:
             return None
-        return LastingWriteCheck(await known_lasting_tables(transaction))
+        return NontransactionalWriteCheck(await known_nontransactional_tables(transaction))
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
         """Let an App write the rows that follow from these results, such as the next steps of a chain.
@@ -301,7 +277,7 @@ async def _run_in_own_task(
             for prepare in BEFORE_CALL_HOOKS:
                 await prepare(call, waiting)
             with tracing.within_storage(events[0]), OwnSessions(call) as own_sessions:
-                await running.run(function, call, list(events))
+                await invoke.run(function, call, list(events))
                 await call.prepare()
                 await own_sessions.check(function)
             for finish in AFTER_CALL_HOOKS:

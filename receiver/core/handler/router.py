@@ -91,7 +91,7 @@ class Router:
     async def __call__(self, transaction: Transaction | SyncTransaction, event: Event) -> None:
         """Route one event, for a handler that wraps the router. A batch function then gets lists of one."""
         # A process that only defines tasks needs neither SQLAlchemy nor a driver.
-        from receiver.core.handler.running import run
+        from receiver.core.handler.running.invoke import run
         from receiver.core.handler.transaction import call_of
 
         call = call_of(transaction)

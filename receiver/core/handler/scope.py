@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import cached_property
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, MissingGreenlet
@@ -28,15 +28,15 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
-from receiver.core.handler.autoflush import Autoflush
-from receiver.core.handler.dbapi import GuardedConnection
-from receiver.core.handler.engine import create_connection, create_engine, create_session
-from receiver.core.handler.guard import NotAllowed
-from receiver.core.handler.joining import Join, JoinBlock
-from receiver.core.handler.origin import Origin
-from receiver.core.handler.plain_text import PlainText, as_plain_text
-from receiver.core.handler.queued import Owner, Queued
-from receiver.core.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
+from receiver.core.context.origin import Origin
+from receiver.core.handler.sessions.autoflush import Autoflush
+from receiver.core.handler.sessions.engine import create_connection, create_engine, create_session
+from receiver.core.handler.sessions.joining import Join, JoinBlock
+from receiver.core.handler.sql.dbapi import GuardedConnection
+from receiver.core.handler.sql.guard import NotAllowed
+from receiver.core.handler.sql.plain_text import PlainText, as_plain_text
+from receiver.core.handler.sql.queued import Owner, Queued
+from receiver.core.handler.sql.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.core.handler.threads import HandlerThread
 from receiver.core.handler.transaction import SyncTransaction, Transaction
 
@@ -46,11 +46,10 @@ if TYPE_CHECKING:
     from sqlalchemy import Executable
 
     from orbit.mysql.connection.application import Application
-    from receiver.core.handler.function import UserFunction
+    from receiver.core.handler.batching import CallRecorder
     from receiver.core.handler.mistakes import Mistake, Mistakes
-    from receiver.core.handler.pipeline import Pipeline
-    from receiver.core.handler.turn import Turn
-    from receiver.core.inbox.calls import TransactionOutcome
+    from receiver.core.handler.sql.pipeline import Pipeline
+    from receiver.core.inbox.calls.run import TransactionOutcome
 
 T = TypeVar("T")
 
@@ -70,14 +69,6 @@ def count_gc_promotions() -> int:
     return sum(generation["collections"] for generation in gc.get_stats()[1:])
 
 
-class Misplaced(NamedTuple):
-    """A function whose failure suggests that it must be moved; see `running`."""
-
-    function: UserFunction
-    awaitable_error: Exception | None
-    """The error of the awaitable that the function has returned, or None if it failed before it returned."""
-
-
 class CallScope:
     """The objects for one call of a handler. Each call has new ones, so that nothing passes to the next event.
 
@@ -89,17 +80,16 @@ class CallScope:
     - `end_callbacks` run when the handler has ended, and can fail the event.
     - `outcome_callbacks` run in a copy of `context` when the transaction has ended. Each is paired with a flag: true
       for the call's thread, false for the event loop.
-    - `misplaced` is the function that has failed in this call, and is to be moved before the call is repeated. `moved`
-      has the functions that were misplaced in earlier calls for this event, each with its `Misplaced.awaitable_error`.
     - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
     """
 
-    def __init__(self, engine: AsyncEngine, pipeline: Pipeline, turn: Turn, owner: Owner, mistakes: Mistakes) -> None:
+    def __init__(
+        self, engine: AsyncEngine, pipeline: Pipeline, recorder: CallRecorder, owner: Owner, mistakes: Mistakes
+    ) -> None:
         self.engine = engine
         self._owner = owner
         self.event = owner.events[0]
-        self.turn = turn
-        self.dbapi = GuardedConnection(pipeline, turn)
+        self.dbapi = GuardedConnection(pipeline, recorder)
         self.mistakes = mistakes
         self.task: asyncio.Task[Any] | None = None
         self.has_given_session = self.returned = self.succeeded = False
@@ -111,8 +101,6 @@ class CallScope:
         self.thread = HandlerThread()
         self.origin = Origin()
         self.django_state: Any = None
-        self.moved: dict[UserFunction, Exception | None] = {}
-        self.misplaced: Misplaced | None = None
         self.gc_promotions_at_start = count_gc_promotions()
         self.transaction = Transaction(self)
         self.sync_transaction = SyncTransaction(self)
@@ -131,7 +119,7 @@ class CallScope:
 
     @cached_property
     def session(self) -> AsyncSession:
-        self.turn.leave_batch()
+        self.dbapi.leave_batch()
         return create_session(self.connection, self.dbapi)
 
     @cached_property
@@ -320,7 +308,7 @@ class CallScope:
             self.dbapi.loop.call_soon_threadsafe(self.mistakes.note, mistake, self.event)
 
 
-async def begin_call(pipeline: Pipeline, turn: Turn, owner: Owner, mistakes: Mistakes) -> CallScope:
+async def begin_call(pipeline: Pipeline, recorder: CallRecorder, owner: Owner, mistakes: Mistakes) -> CallScope:
     """Create the scope of a call. Only the first call with these settings has to query the server. Safe to cancel."""
     application = pipeline.application
     if application not in _engines:
@@ -328,4 +316,4 @@ async def begin_call(pipeline: Pipeline, turn: Turn, owner: Owner, mistakes: Mis
         if len(_engines) >= _MAX_ENGINES:
             _engines.clear()
         _engines[application] = engine
-    return CallScope(_engines[application], pipeline, turn, owner, mistakes)
+    return CallScope(_engines[application], pipeline, recorder, owner, mistakes)

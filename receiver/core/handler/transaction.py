@@ -16,16 +16,14 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
-from receiver.core.handler.guard import NotAllowed
-from receiver.core.handler.statements import Parameters
-from receiver.core.handler.stored_paths import keeps_path
+from receiver.core.handler.sql.statements import Parameters
+from receiver.core.stored_paths import keeps_path
 
 if TYPE_CHECKING:
     from sqlalchemy import Executable
 
     from orbit.protocol.events.event import Event
-    from receiver.core.handler.dbapi import GuardedConnection
-    from receiver.core.handler.function import UserFunction
+    from receiver.core.handler.sql.dbapi import GuardedConnection
 
 OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[object]] | Callable[[SyncTransaction, Event], object]"
 """The type of a handler."""
@@ -38,7 +36,6 @@ _NO_PARAMETERS: Final[Mapping[str, Any]] = MappingProxyType({})
 
 class _Call(Protocol):
     dbapi: GuardedConnection
-    moved: dict[UserFunction, Exception | None]
     transaction: Transaction
     has_given_session: bool
 
@@ -110,8 +107,9 @@ class Transaction:
     async def lock(self, name: str) -> None:
         """Wait until no other transaction has this name, in any receiver on this database, and keep it until COMMIT.
 
-        A call that reads runs alone. If this is its first statement, it runs beside the calls with other names instead,
-        so the name must cover all that it reads and changes. It is no context manager, so call it without `with`.
+        Calls run one at a time. If this is a call's first statement, it runs beside the calls with other names instead,
+        so the name must cover all that it reads and changes. Case, accents and trailing blanks are ignored. It is no
+        context manager, so call it without `with`.
         """
         await greenlet_spawn(self._call.dbapi.lock, name)
 
@@ -136,11 +134,6 @@ class SyncTransaction:
         if not dbapi.on_loop:
             dbapi.is_used_by_thread = True
             return None
-        if self._call.moved and isinstance(dbapi.failure, NotAllowed):
-            # A function that was moved to the event loop may be blocking code after all. Here `fetch` gives it a
-            # coroutine, which is always true, so `while transaction.fetch(...)` would never end. But dropping that
-            # coroutine without an `await` fails the event with NotAllowed, and raising that error ends such a loop.
-            raise dbapi.failure
         return self._call.transaction
 
     @property

@@ -7,15 +7,15 @@ no answer. Its *type* is the name of its task, which is in the field `event.hand
 store             the transaction, and what a duplicate key (error 1062) means in it
 unchecked         a store for events that are made up
 statements        its SQL
-calls             the calls of the handler in it
-call_clock        the clock of those calls, which stands still while they wait for their turn
-abandoned         kills the session of a call's cancelled statement
-witness           finds out for their callbacks whether an unconfirmed COMMIT has succeeded
-blameless         no I/O: the error of a transaction that is regrouped, or has not got its turn
-habit             no I/O: whether the calls for a type can share a transaction
+calls/            the calls of the handler in it
 queue             starts the transactions, and repeats them, also after an unconfirmed COMMIT
 entry             no I/O: an event in the queue
-waiting           no I/O: which of the waiting events form the next batch
+pending           no I/O: which of the waiting events form the next batch, so that they keep their order
+line              no I/O: the order in which calls take effect
+waiting           no I/O: the events that wait in one order
+batch             no I/O: the events of one transaction
+aside             no I/O: how much time the events get that have stepped aside, and which types of task hang
+lag               no I/O: how long events wait, and for which type of task
 lookups           which events are discarded or stored, and need no call
 sizing            no I/O: how many events share a transaction
 capacity          no I/O: how many deliveries the receiver holds

@@ -2,6 +2,9 @@
 
 There is no I/O and no clock here. An event is only tried again within its lease. Whatever takes longer is released: it
 goes back to Orbit and waits there, where it takes no room from other events.
+
+A release with a delay lets later events overtake. So an event in the line only gets one if it was refused, or if its
+own call has failed or is blocked.
 """
 
 from __future__ import annotations
@@ -11,8 +14,8 @@ from typing import Final, NamedTuple
 
 from orbit.backoff import backoff
 from orbit.error_numbers import DEADLOCK, LOCK_NOWAIT, LOCK_WAIT_TIMEOUT
-from orbit.mysql.errors import BUDGET_SPENT, CommitUnconfirmed, Kind, NotCommitted, Stage, classify_application
-from receiver.core.inbox.blameless import Blameless
+from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, classify_application
+from receiver.core.inbox.calls.rescheduled import Rescheduled
 from receiver.core.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 
@@ -41,6 +44,10 @@ class QueueTimeout(NotCommitted):
 
     Too little of its lease is left, the receiver holds more than its capacity, or `Conditions.forbid_retry` applies.
     """
+
+
+class TypeHangs(QueueTimeout):
+    """The event was not tried, because the last calls for its type of task have all timed out."""
 
 
 class TryResult(NamedTuple):
@@ -97,8 +104,11 @@ class RetryState:
     """Whether any COMMIT got no answer. It may have succeeded, unless a later try gets as far as the event's call."""
     low_priority: bool = False
     largest_batch: int = LARGEST_BATCH
-    short_try: bool = False
-    """Whether the handler's call for this event is interrupted as soon as it takes unusually long; see `queue`."""
+    is_in_line: bool = False
+    """Whether later events wait for it; see `line`."""
+    is_renewed: bool = False
+    """Whether its lease is renewed. It then outlasts any fault of the database without losing an attempt, because the
+    wait for the end of its lease, or a backoff, would hold up all later events or let them overtake."""
 
     def count_failure(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Count a try that ended with a database failure, and return the failure."""
@@ -108,7 +118,7 @@ class RetryState:
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
             return None
-        if result.is_batch_failure or isinstance(failure, QueueTimeout | Blameless):
+        if result.is_batch_failure or isinstance(failure, QueueTimeout | Rescheduled):
             return None
         self.tries += 1
         self.in_doubt |= isinstance(failure, CommitUnconfirmed)
@@ -127,9 +137,9 @@ class Conditions(NamedTuple):
     def forbid_retry(self, state: RetryState) -> bool:
         """Whether a drain, as at shutdown, or an outage of the database forbids another try of this event.
 
-        In an outage, only events that have already reached the database go on, because their try may have committed.
+        In an outage, only events that would lose an attempt go on: those that have already reached the database.
         """
-        return self.draining or (self.outage and not state.started)
+        return self.draining or (self.outage and (state.is_renewed or not state.started))
 
 
 class Acknowledge(NamedTuple):
@@ -171,11 +181,11 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
     verdict = result.verdict
     if isinstance(verdict, Applied):
         return Acknowledge(verdict)
-    if _is_blocked(state, result):
+    if isinstance(verdict, TypeHangs) or _is_blocked(state, result):
         # This release uses no attempt, so the delay grows with the number of leases instead, unless those had no try.
         delay_s = min(retry_delay(state.epoch if state.low_priority else 1), LONGEST_LOCK_DELAY_S)
         return Release(Outcome.UNAVAILABLE, verdict, uses_attempt=False, delay_s=delay_s)
-    if result.is_batch_failure or isinstance(verdict, Blameless):
+    if result.is_batch_failure or isinstance(verdict, Rescheduled):
         return TryAgain(delay_s=0, largest_batch=_smaller_batch(state, result))
     if isinstance(verdict, QueueTimeout):
         return _give_up(state, verdict, conditions)
@@ -216,17 +226,20 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
     if not isinstance(failure, NotCommitted) or not is_only_suspect:
         return False
     # An event without a lease (epoch 0) cannot go back to Orbit. One in doubt may be blocked by its own earlier COMMIT.
-    # And if a later event of the task waits, a release would let it overtake.
-    if not state.epoch or state.in_doubt or result.has_later_event:
+    if not state.epoch or state.in_doubt:
         return False
-    # A short try normally reaches its time limit before any lock timeout.
-    short_try_timed_out = state.short_try and failure.reason == BUDGET_SPENT
-    return failure.errno in {LOCK_WAIT_TIMEOUT, LOCK_NOWAIT} or short_try_timed_out
+    if state.is_in_line:
+        # Before its call, it waits for another receiver's session or for a backup, as the next event would.
+        if not (result.reached_handler or state.low_priority):
+            return False
+    elif result.has_later_event:  # a release would let that overtake
+        return False
+    return failure.errno in {LOCK_WAIT_TIMEOUT, LOCK_NOWAIT}
 
 
 def _smaller_batch(state: RetryState, result: TryResult) -> int:
     """Return the largest batch for the next try, so that the event that has made a batch fail ends up alone."""
-    if isinstance(result.verdict, Blameless):
+    if isinstance(result.verdict, Rescheduled):
         return state.largest_batch
     if result.suspect is not None:
         return (result.suspect + 1) // 2 if result.suspect else state.largest_batch
@@ -253,7 +266,8 @@ def _after_database_failure(
     # connection that keeps breaking. This event only loses an attempt if one of its tries has reached the database.
     if failure.kind not in _BACKOFF_S or (keeps_breaking and not may_be_call):
         outcome = Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE
-        return Pause(outcome, failure, state.started, _delay_beyond_lease(state, conditions) if state.started else None)
+        uses_attempt = state.started and not state.is_renewed
+        return Pause(outcome, failure, uses_attempt, _delay_beyond_lease(state, conditions) if uses_attempt else None)
     first_s, longest_s = _BACKOFF_S[failure.kind]
     delay_s = backoff(state.tries - 1, first_s, longest_s, jitter=conditions.jitter)
     was_working = isinstance(failure, NotCommitted) and failure.stage is Stage.WORKING
@@ -269,18 +283,18 @@ def _after_database_failure(
 
 
 def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted, conditions: Conditions) -> Release:
-    if state.in_doubt:
-        return Release(Outcome.UNCONFIRMED, failure, uses_attempt=True, delay_s=_delay_beyond_lease(state, conditions))
-    if failure.kind is Kind.DATA:
+    if failure.kind is Kind.DATA and not state.in_doubt:
         return Release(Outcome.INVALID, failure, uses_attempt=True, delay_s=retry_delay(state.attempt))
+    outcome = Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE
     # An event that has only waited, for a lock (RETRY) or in the queue, is not at fault, and keeps its attempt. Any
     # other failure after it has reached the database, such as a broken connection, may be caused by the event.
-    if state.started and failure.kind is not Kind.RETRY:
-        return Release(Outcome.UNAVAILABLE, failure, uses_attempt=True, delay_s=_delay_beyond_lease(state, conditions))
-    # Without a delay or a used attempt, Orbit would say next time that the event was merely given back.
-    needs_delay = state.low_priority and state.attempt == 1
-    delay_s = _SHORTEST_DELAY_S if needs_delay else 0
-    return Release(Outcome.UNAVAILABLE, failure, uses_attempt=False, delay_s=delay_s)
+    may_be_at_fault = state.in_doubt or (state.started and failure.kind is not Kind.RETRY)
+    if may_be_at_fault and not state.is_renewed:
+        return Release(outcome, failure, uses_attempt=True, delay_s=_delay_beyond_lease(state, conditions))
+    # Without a delay, Orbit would say next time that the event is no retry, and in its first attempt, that it was
+    # merely given back.
+    needs_delay = state.low_priority and (state.is_in_line or state.attempt == 1)
+    return Release(outcome, failure, uses_attempt=False, delay_s=_SHORTEST_DELAY_S if needs_delay else 0)
 
 
 def _delay_beyond_lease(state: RetryState, conditions: Conditions) -> float | None:

@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
+from receiver.core.inbox.calls.turn import Place
 from receiver.core.inbox.decision import RetryState
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.core.inbox.calls import Function
+    from receiver.core.inbox.calls.run import Function
     from receiver.core.inbox.decision import FinalDecision
+
+
+class OpenTransaction(Place, Protocol):
+    """What the line and the queue know of a place. `moved_at` is when it last made a step, by the loop's clock."""
+
+    entries: list[Entry]
+    has_returned: bool
+    is_revoked: bool
+    moved_at: float
 
 
 @dataclass(slots=True, eq=False)
@@ -38,6 +48,17 @@ class Entry(RetryState):
     is_stored: bool | None = None
     """Both are None until the queue has asked. `is_stored` only sizes batches: the transaction looks for itself."""
     function: Function | None = None
+    was_tried: bool = False
+    """Whether an earlier lease may have ended in a failure or a wait for a lock."""
+    hands_over: bool = False
+    """Whether the process leaves its type of task to the others. The line stops at such an entry."""
+    place: OpenTransaction | None = None
+    """Its open transaction in the line. It `was_opened` if it has ever had one."""
+    was_opened: bool = False
+    names: frozenset[int] | None = None
+    """The rows of the locks that its call has announced, also in an earlier try."""
+    needs_turn_first: bool = False
+    """Whether its call was cut off without a name, and so is only repeated once it has its turn."""
     sent: bool = False
     """Whether its transaction is running, or has committed."""
     not_before: float = 0.0
@@ -49,6 +70,13 @@ class Entry(RetryState):
     def unconfirmed(self) -> bool:
         """Whether the event may be committed. A caller needs this if it is cancelled before it gets the decision."""
         return self.sent or self.in_doubt
+
+    def is_ready(self, now: float) -> bool:
+        return self.place is None and self.not_before <= now and not self.hands_over
+
+    def renew(self, deadline: float) -> None:
+        self.start_by += deadline - self.deadline
+        self.deadline = deadline
 
     def start_timeout(self, now: float) -> None:
         if self.timeout_s is not None:

@@ -20,7 +20,7 @@ async def mark_discarded(
     find_discarded: FindDiscarded, batch: list[Entry], waiting: Iterable[Entry], *, has_handler: bool, budget_s: float
 ) -> None:
     """Set `is_discarded` for a batch's entries, and for `waiting` ones if that saves a query. Safe to cancel."""
-    if batch[0].low_priority:
+    if any(entry.low_priority or entry.was_tried for entry in batch):
         # An operator can discard an event that has failed before at any moment, so each try asks again.
         asked = [entry for entry in batch if not entry.is_requested]
     elif has_handler and any(entry.is_discarded is None for entry in batch):

@@ -129,6 +129,8 @@ FIX_HANDLER_ADVICE: Final = (
     " If you change code, restart this process"
 )
 """Changed code needs a restart, because a running receiver has imported the old code."""
+TIMEOUT_VARIABLE: Final = "RECEIVER_CALL_TIMEOUT"
+TIMEOUT_ADVICE: Final = f"if it needs longer, set {TIMEOUT_VARIABLE} to more seconds"
 
 
 class NoRoute(LookupError):

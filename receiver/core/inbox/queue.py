@@ -2,12 +2,9 @@
 
 A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision.
 
-A handler can get stuck, as on a row that a nightly job has locked. Its event is then *blocked*: when the lock's timeout
-ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
-rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
-interrupted as soon as they take unusually long, and they count as blocked too. So do those that arrive right
-afterwards, because a receiver with a small capacity has left them in Orbit. Only calls that can share a transaction get
-short tries, because no other code is ever repeated for a neighbour's sake.
+`pending` chooses the events of each transaction. Those that need a call take effect in the order of their arrival. One
+only *steps aside* if it is refused, or if its own call fails or is *blocked*, as by a row that a nightly job has
+locked. It is then released with a delay, so that it waits in Orbit and holds up nothing here.
 
 A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
 so that no event is blamed.
@@ -18,12 +15,12 @@ Times are those of the lease clock, except for a transaction's deadline, which i
 from __future__ import annotations
 
 import asyncio
-import math
 import random
+import time
 from collections.abc import Callable
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from orbit.error_numbers import DEADLOCK
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
@@ -31,9 +28,11 @@ from orbit.mysql.group_commit import GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.progress import idle, watched
+from receiver.core.inbox.aside import CircuitBreaker, HandOvers
 from receiver.core.inbox.attempts import ATTEMPTS
-from receiver.core.inbox.blameless import NO_TURN, Blameless
-from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
+from receiver.core.inbox.batch import LIMITS
+from receiver.core.inbox.calls.rescheduled import NO_TURN, Rescheduled
+from receiver.core.inbox.calls.run import HandlerCalls, function_of, unknown_type_failure
 from receiver.core.inbox.capacity import HORIZON_S, Capacity
 from receiver.core.inbox.decision import (
     LARGEST_BATCH,
@@ -44,17 +43,18 @@ from receiver.core.inbox.decision import (
     QueueTimeout,
     TryAgain,
     TryResult,
+    TypeHangs,
     decide,
     verdict_of,
 )
 from receiver.core.inbox.entry import Caller, Entry
-from receiver.core.inbox.habit import Habit
 from receiver.core.inbox.health import Health
+from receiver.core.inbox.lag import OTHER_SESSION, Lag, LagCause, LagMeter
 from receiver.core.inbox.lookups import FindDiscarded, mark_discarded, mark_stored
 from receiver.core.inbox.outcome import Applied, Discarded, EventRefused, Outcome, failure_log_fields
+from receiver.core.inbox.pending import Pending
 from receiver.core.inbox.sizing import BatchSizer
 from receiver.core.inbox.store import STORE_TIMEOUT_S
-from receiver.core.inbox.waiting import LIMITS, WaitingEntries
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Sequence
@@ -64,11 +64,6 @@ if TYPE_CHECKING:
     from receiver.core.inbox.store import Store, Verdict
 
 _DEADLOCK_ADVICE: Final = "if your application gets error 1213 on the handler's rows, set RECEIVER_BATCH_SIZE=1"
-_DRAIN_PATIENCE_S: Final = 4.0
-"""A call that gets its turn later than this could outlast a drain of 10 s, and its event would then lose an attempt."""
-_CROWDED_S: Final = 300.0
-"""A call that does not get its turn within the lease is cut off at its first statement. For so long after that, calls
-that run alone wait before they begin. That must end, because their work before a statement then takes the turn too."""
 
 _LOGGER: Final = "receiver.inbox.queue"  # users' filters know this name
 _log: Final = get_logger(_LOGGER)
@@ -77,11 +72,14 @@ _log: Final = get_logger(_LOGGER)
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers keep to `capacity`. Use it with `async with`.
 
-    A call with its own transaction frees its place when it returns, so that the next one need not wait for its fence
-    and COMMIT. Up to `spare_transactions` can be finishing in that way.
+    A transaction frees its place when its calls have returned, so that the next one need not wait for its fence and
+    COMMIT. Up to `spare_transactions` can be finishing in that way. One with calls has `budget_s`.
 
-    When `draining` is set, running transactions finish unless their turn comes too late, and events that wait are
-    released. The events that `find_discarded` names are not stored.
+    A queue whose deliveries come `in_order` keeps that order when it gives one back: it gives back all, until
+    `rewound` is called. In one that is `sequential`, as for a command, no event overtakes another at all.
+
+    When `draining` is set, running transactions finish, and events that wait are released. The events that
+    `find_discarded` names are not stored. `handed_over` is set when the deliveries were left to other receivers.
     """
 
     def __init__(
@@ -95,78 +93,81 @@ class InboxQueue:
         draining: asyncio.Event | None = None,
         find_discarded: FindDiscarded | None = None,
         in_order: bool = False,
+        sequential: bool = False,
         clock: LeaseClock = lease_clock,
         jitter: Callable[[], float] = random.random,
     ) -> None:
         self.clock = clock
         self.health = Health(clock, jitter)
         self.tally = GroupTally()
+        self.in_order = in_order
+        self.handed_over = asyncio.Event()
+        self._sequential = sequential
         self._jitter = jitter
         self._store = store
-        self._transactions = 1 if in_order else transactions
+        self._transactions = 1 if sequential else transactions
         self._spare_transactions = spare_transactions
-        self._finishing: set[asyncio.Task[list[Verdict]]] = set()
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
         batch_size = min(batch_size or LARGEST_BATCH, LARGEST_BATCH)
         self._sizer = BatchSizer(batch_size)
-        self._waiting = WaitingEntries(
-            self._sizer, self._habit_of, batch_size=batch_size, transactions=self._transactions, in_order=in_order
+        self._pending = Pending(
+            store.on_result,
+            self._sizer,
+            self._start_soon,
+            batch_size=batch_size,
+            transactions=self._transactions,
+            sequential=sequential,
         )
         self._capacity = Capacity(self._transactions)
+        self._breaker = CircuitBreaker()
+        self._hand_overs = HandOvers()
+        self._lag = LagMeter()
         self._low_priority: set[Entry] = set()
         """Only those that are leased from Orbit."""
-        self._blocked_at = -math.inf
-        """When the latest transaction has ended, if it was stuck, or was a short try that has failed."""
-        self._crowded_until = -math.inf
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
-        self._calls: dict[asyncio.Task[list[Verdict]], HandlerCalls] = {}
-        self._ending_waits: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._closed = False
+        self._is_start_due = self._is_giving_back = self._closed = False
 
     async def __aenter__(self) -> Self:
-        self._ending_waits = asyncio.create_task(self._end_waits_in_drain(), name="receiver-drain")
         return self
 
     async def __aexit__(self, *_: object) -> None:
         """Cancel the running transactions. Nobody waits for them, and their events come again."""
         self._closed = True
-        tasks: list[asyncio.Task[Any]] = [*self._running, *filter(None, [self._ending_waits])]
-        for task in tasks:
+        for task in self._running:
             task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
-
-    async def _end_waits_in_drain(self) -> None:
-        await self._draining.wait()
-        await asyncio.sleep(_DRAIN_PATIENCE_S)
-        while self._calls:
-            for task, calls in self._calls.items():
-                if calls.is_waiting_for_turn and not task.cancelling():
-                    task.cancel()
-            await asyncio.sleep(LIMITS.patience_s)
+        if self._running:
+            await asyncio.wait(self._running)
 
     @property
     def has_handler(self) -> bool:
         return self._store.on_result is not None
 
     def capacity(self) -> int:
-        """Return how many deliveries to hold now. Those with a low priority have as much room again, to themselves."""
-        return self._capacity.deliveries + min(len(self._low_priority), self._capacity.deliveries)
+        """Return how many deliveries to hold now.
 
-    def _habit_of(self, entry: Entry) -> Habit:
-        on_result = self._store.on_result
-        needs_call = entry.function is not None and not entry.is_stored
-        return on_result.habit_of(entry.event) if on_result is not None and needs_call else Habit.SHARES
+        Those with a low priority have as much room again, to themselves. Parked ones take none, or a backlog under one
+        name would keep the other results in Orbit.
+        """
+        deliveries = self._capacity.deliveries
+        return deliveries + min(len(self._low_priority), deliveries) + len(self._pending.parked)
 
-    def _may_cut_short(self, entry: Entry) -> bool:
-        return not entry.low_priority and self._habit_of(entry) is Habit.SHARES
+    def read_lag(self) -> Lag | None:
+        """Return how long the oldest result in the line has waited, and what has lately taken the most time."""
+        if (oldest := self._pending.oldest_in_line) is None:
+            return None
+        age_s = time.time() - oldest.event.occurred_at.timestamp()
+        first = next(iter(self._pending.line))
+        running_s = 0 if first.place is None else asyncio.get_running_loop().time() - first.place.moved_at
+        lag = self._lag.read(age_s, self._lag_cause_of(first.event), running_s, self.clock.now())
+        # A long call that nobody waits for is no lag.
+        return lag if len(self._pending.line) > 1 or lag.cause == OTHER_SESSION else None
 
-    def _is_quick_writer(self, entry: Entry) -> bool:
-        is_quick = entry.function is None or self._sizer.is_quick(entry.event)
-        return is_quick and self._habit_of(entry) is Habit.SHARES
+    def _lag_cause_of(self, event: Event) -> LagCause:
+        function = function_of(self._store.on_result, event)
+        return LagCause(event.handler or "", (function and function.line) or "")
 
     def knows_task_type(self, event: Event) -> bool:
         return unknown_type_failure(self._store.on_result, event) is None
@@ -179,16 +180,19 @@ class InboxQueue:
         if self._closed:
             raise RuntimeError("the queue is closed")
         caller, undecided, now = Caller(), len(entries), self.clock.now()
+        self._lag.note_arrival(now, was_empty=not self._pending.line)
         for entry in entries:
             entry.caller = caller
             entry.function = function_of(self._store.on_result, entry.event)
-            entry.low_priority |= entry.function is None and not self.knows_task_type(entry.event)
-            entry.short_try = now - self._blocked_at < HORIZON_S and self._may_cut_short(entry)
+            if entry.function is None and not self.knows_task_type(entry.event):
+                is_new = self.in_order and not entry.low_priority
+                entry.hands_over = is_new and self._hand_overs.is_due(entry.event, now)
+                entry.low_priority = not entry.hands_over
             entry.schedule(now)
+            self._pending.add(entry)
             if entry.low_priority and entry.epoch:
                 self._low_priority.add(entry)
-        self._waiting.add(entries)
-        asyncio.get_running_loop().call_soon(self._start_transactions)
+        self._start_soon()
         try:
             while undecided:
                 with idle():  # each transaction is watched itself
@@ -200,11 +204,20 @@ class InboxQueue:
             caller.has_left = True
             if undecided:
                 self._on_left(entries)
+                self._give_up_waiting([entry for entry in self._pending if entry.caller is caller])
 
     def _on_left(self, entries: Sequence[Entry]) -> None:
         self._low_priority.difference_update(entries)
         if not self._low_priority:
-            self._waiting.forget_retries()
+            self._pending.without_call.forget_retries()
+
+    def give_back(self) -> None:
+        """Release all events that wait, so that another receiver can take them."""
+        self._give_up_waiting(list(self._pending))
+
+    def rewound(self) -> None:
+        """Take events again. Orbit has all that were given back, and sends the oldest one next."""
+        self._is_giving_back = False
 
     async def apply(self, event: Event, *, deadline: float, is_requested: bool = False) -> Applied:
         """Store one event that is not leased from Orbit, such as one whose retry an operator has requested.
@@ -228,57 +241,74 @@ class InboxQueue:
             raise verdict
         return verdict
 
+    def _start_soon(self) -> None:
+        """Wait for the callers, so that their next events can join the next batch."""
+        if not self._is_start_due:
+            self._is_start_due = True
+            asyncio.get_running_loop().call_soon(self._start_transactions)
+
     def _start_transactions(self, *, overdue: bool = False) -> None:
-        """Unless `overdue`, a small batch waits while another transaction runs."""
+        self._is_start_due = False
         loop, now = asyncio.get_running_loop(), self.clock.now()
-        while self._waiting and not self._closed and self._has_free_place():
-            if self._running and not overdue and not self._waiting.has_enough_for_batch():
-                break
-            if not (batch := self._waiting.take_batch(self._running.values(), now)):
+        self._take_out_untried(now)
+        while not self._closed and self._has_free_place():
+            if not (batch := self._pending.take_next(self._running.values(), now, overdue=overdue)):
                 break
             batch[0].start_timeout(now)
-            deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in batch) - now)
+            deadline = loop.time() + self._time_for(batch, now)
             calls = self._create_calls(batch, deadline)
             task = loop.create_task(self._store_batch(batch, deadline, calls), name="receiver-store")
-            task.add_done_callback(partial(self._on_transaction_done, now))
-            if calls is not None:
-                self._calls[task] = calls
-                if self._spare_transactions and self._habit_of(batch[0]) is Habit.OWN_TRANSACTION:
-                    calls.on_returned = partial(self._free_place, task)
+            task.add_done_callback(partial(self._on_transaction_done, calls, now))
             self._running[task] = batch
             self.tally.count(len(batch))
-        if self._waiting and self._timer is None:
+        if self._timer is None and self._pending:
             self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
 
-    def _has_free_place(self) -> bool:
-        return len(self._running) < self._transactions + min(len(self._finishing), self._spare_transactions)
+    def _take_out_untried(self, now: float) -> None:
+        """Decide about the entries that get no try in this process now."""
+        first = next(iter(self._pending.line), None)
+        if first is not None and first.hands_over and not self._is_giving_back:
+            self._hand_overs.note(first.event)
+            self.handed_over.set()
+            self.give_back()
+        elif self._is_giving_back:
+            self.give_back()
+        elif self._breaker:
+            new = (entry for entry in self._pending.line.waiting if entry.epoch and not entry.low_priority)
+            hanging = [entry for entry in new if not entry.was_opened and self._breaker.is_open(entry.event, now)]
+            failure = TypeHangs(None, Kind.RETRY, Stage.OPENING, "the last calls for its type of task have timed out")
+            self._decide(hanging, [TryResult(failure)] * len(hanging))
 
-    def _free_place(self, task: asyncio.Task[list[Verdict]]) -> None:
-        self._finishing.add(task)
-        # After this transaction has sent its next statement, because it holds the user's rows meanwhile.
-        asyncio.get_running_loop().call_soon(self._start_transactions)
+    def _has_free_place(self) -> bool:
+        places = (batch[0].place for batch in self._running.values())
+        finishing = sum(place is not None and place.has_returned for place in places)
+        return len(self._running) < self._transactions + min(finishing, self._spare_transactions)
+
+    def _time_for(self, batch: list[Entry], now: float) -> float:
+        """A call has its whole time, unless that would outlast a lease which nobody renews."""
+        has_call = batch[0].is_in_line and any(entry.function is not None for entry in batch)
+        if has_call and (batch[0].is_renewed or not batch[0].epoch):
+            return self._budget_s
+        budget_s = self._budget_s if self._sequential else min(self._budget_s, STORE_TIMEOUT_S)
+        return min(budget_s, min(entry.deadline for entry in batch) - now)
 
     def _on_timer(self) -> None:
         self._timer = None
         self._expire_waiting_entries()
-        self._hand_back_surplus()
+        if not self.in_order:
+            self._hand_back_surplus()
         self._start_transactions(overdue=True)
 
     def _create_calls(self, batch: list[Entry], deadline: float) -> HandlerCalls | None:
         if self._store.on_result is None:
             return None
-        for entry in batch:
-            entry.short_try = entry.short_try and self._may_cut_short(entry)  # its habit may have changed
-        short_s = self._sizer.short_try_s if all(entry.short_try for entry in batch) else None
-        now = self.clock.now()
         return HandlerCalls(
             self._store.on_result,
             deadline,
             batched=len(batch) > 1,
-            short_s=short_s,
-            patience_s=min(entry.start_by for entry in batch) - now,
-            shares_first=all(map(self._is_quick_writer, batch)),
-            waits_first=now < self._crowded_until and self._habit_of(batch[0]) >= Habit.ALONE,
+            place=batch[0].place,
+            runs_alone=batch[0].needs_turn_first,
+            kills_overdue=batch[0].is_renewed,
         )
 
     @watched("inbox")
@@ -288,18 +318,21 @@ class InboxQueue:
         now = asyncio.get_running_loop().time
         if self._find_discarded is not None:
             await mark_discarded(
-                self._find_discarded, batch, self._waiting, has_handler=self.has_handler, budget_s=deadline - now()
+                self._find_discarded, batch, self._pending, has_handler=self.has_handler, budget_s=deadline - now()
             )
         if self.has_handler and self._store.expects_duplicates:
-            await mark_stored(self._store, self._waiting, budget_s=deadline - now())
+            await mark_stored(self._store, self._pending, budget_s=deadline - now())
         discarded = {entry for entry in batch if entry.is_discarded}
         wanted = [entry.event for entry in batch if entry not in discarded]
         verdicts = iter(await self._store.apply_batch(wanted, deadline, calls))
         return [Discarded() if entry in discarded else next(verdicts) for entry in batch]
 
-    def _on_transaction_done(self, started_at: float, task: asyncio.Task[list[Verdict]]) -> None:
-        batch, calls = self._running.pop(task), self._calls.pop(task, None)
-        self._finishing.discard(task)
+    def _on_transaction_done(
+        self, calls: HandlerCalls | None, started_at: float, task: asyncio.Task[list[Verdict]]
+    ) -> None:
+        batch, now = self._running.pop(task), self.clock.now()
+        if (place := batch[0].place) is not None:
+            self._pending.line.close(place)
         error: Exception | None = None
         try:
             results = [TryResult(verdict) for verdict in task.result()]
@@ -308,30 +341,35 @@ class InboxQueue:
         except Exception as failure:  # noqa: BLE001 - it belongs to the callers
             error = failure
         if calls is not None:
-            self._sizer.update(calls, error)
-        if not isinstance(error, Blameless):
-            self._note_speed(batch, calls, error, started_at)
-        elif error.reason == NO_TURN and calls is not None and not calls.waits_first:
-            self._crowded_until = self.clock.now() + _CROWDED_S
-        if calls is not None and error is not None and calls.was_stuck(error):
-            self._waiting.note_stuck(batch[0], calls.durations[-1][1], self.clock.now())
+            self._note_calls(batch, calls, error, now - started_at)
+        if not isinstance(error, Rescheduled):
+            self._pending.note_retry(batch, now - started_at, now, has_failed=error is not None)
+            if error is None or calls is None or not calls.was_stuck(error):  # that says nothing about the other events
+                decided = batch if error is None else batch[:1]  # the rest of a failed batch is tried again
+                batches = sum(1 / self._pending.full_batch(entry) for entry in decided)
+                self._capacity.note(len(decided), batches, started_at, now)
         if error is None:
             self._decide(batch, results)
         else:
             self._on_batch_failed(batch, calls, error)
-        # After the callers have run, so that their next events can join the next batch.
-        asyncio.get_running_loop().call_soon(self._start_transactions)
+        self._start_soon()
 
-    def _note_speed(
-        self, batch: list[Entry], calls: HandlerCalls | None, error: Exception | None, started_at: float
-    ) -> None:
-        was_stuck = error is not None and calls is not None and calls.was_stuck(error)
-        if error is None or not batch[0].low_priority:
-            is_blocked = was_stuck or (error is not None and all(entry.short_try for entry in batch))
-            self._blocked_at = self.clock.now() if is_blocked else -math.inf
-        if not was_stuck:  # that says nothing about the events behind it
-            decided = batch if error is None else batch[:1]  # the rest of a failed batch is tried again
-            self._capacity.note(len(decided), self._waiting.batches_of(decided), started_at, self.clock.now())
+    def _note_calls(self, batch: list[Entry], calls: HandlerCalls, error: Exception | None, took_s: float) -> None:
+        now = self.clock.now()
+        self._sizer.update(calls, error)
+        if calls.has_met_other_session:
+            self._lag.note_time(OTHER_SESSION, took_s, now)
+        elif calls.durations:
+            # A batch's time is counted for its slowest call, because finding the function of each would cost more.
+            slowest, _ = max(calls.durations, key=lambda duration: duration[1])
+            self._lag.note_time(self._lag_cause_of(slowest), sum(seconds for _, seconds in calls.durations), now)
+        if calls.has_timed_out:
+            self._breaker.note_timeout(calls.current[0], now, is_retry=batch[0].low_priority)
+        elif error is None and self._breaker:
+            for event, _ in calls.durations:
+                self._breaker.note_return(event)
+        if isinstance(error, Rescheduled) and error.reason == NO_TURN and calls.durations:
+            batch[0].needs_turn_first = batch[0].names is None
 
     def _on_batch_failed(self, batch: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
         if isinstance(error, CommitUnconfirmed):
@@ -341,15 +379,7 @@ class InboxQueue:
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK and calls is not None:
             self._on_deadlock(batch)
         suspects = set() if calls is None else {event.event_id for event in calls.current}
-        waiting_task_ids = {entry.event.task_id for entry in self._waiting}
-        if calls is not None and calls.was_stuck(error):
-            for entry in (*batch, *self._waiting):
-                # A sole suspect is the stuck event itself, and not one of those behind it.
-                entry.short_try = self._may_cut_short(entry) and suspects != {entry.event.event_id}
-        elif calls is not None and calls.may_have_met_lock:
-            # Each half of a batch function's events would otherwise wait for the limit again.
-            for entry in batch:
-                entry.short_try = self._may_cut_short(entry)
+        waiting_task_ids = {entry.event.task_id for entry in self._pending.without_call}
         results = [
             TryResult(
                 error,
@@ -373,15 +403,18 @@ class InboxQueue:
             _log.warning("smaller batches after a deadlock", batch_size=after, **advice)
 
     def _expire_waiting_entries(self) -> None:
-        self._give_up_waiting(self._waiting.take_expired(self._conditions()))
+        """Release the entries whose next try may no longer begin."""
+        conditions = self._conditions()
+        late = [entry for entry in self._pending if conditions.now > entry.start_by or conditions.forbid_retry(entry)]
+        self._give_up_waiting(late)
 
     def _hand_back_surplus(self) -> None:
         """After a slowdown, let other receivers have what cannot begin soon."""
-        held = len(self._waiting) + sum(map(len, self._running.values()))
+        held = sum(1 for _ in self._pending) + sum(map(len, self._running.values())) - len(self._pending.parked)
         waiting_since, low = self.clock.now() - HORIZON_S, len(self._low_priority)
         for low_priority, count in ((False, held - low), (True, low)):
             if (surplus := count - self._capacity.deliveries) > 0:
-                self._give_up_waiting(self._waiting.take_surplus(surplus, waiting_since, low_priority=low_priority))
+                self._give_up_waiting(self._pending.surplus(surplus, waiting_since, low_priority=low_priority))
 
     def _give_up_waiting(self, entries: list[Entry]) -> None:
         if entries:
@@ -400,32 +433,50 @@ class InboxQueue:
             failure = None if isinstance(result.verdict, Applied) else self._record_failure(entry, result)
             decision = decide(entry, result, conditions)
             entry.sent = isinstance(decision, Acknowledge)
-            is_undecided = result.is_batch_failure or isinstance(result.verdict, QueueTimeout | Blameless)
-            if entry.low_priority and not is_undecided:
-                self._waiting.note_retry(has_succeeded=entry.sent)
-            if not isinstance(decision, TryAgain):
-                final.setdefault((entry.caller, decision), []).append(entry)
-                continue
-            entry.largest_batch = decision.largest_batch
-            if decision.largest_batch == 1:
-                entry.low_priority, entry.short_try = True, False
-                if entry.epoch and not entry.caller.has_left:
-                    self._low_priority.add(entry)
-            # Without a failure of its own, the entry only repeats because its batch has failed, and needs no delay.
-            if failure is None:
-                self.tally.alone_after_group += int(decision.largest_batch == 1)
+            is_undecided = result.is_batch_failure or isinstance(result.verdict, QueueTimeout | Rescheduled)
+            if entry.low_priority and not (entry.is_in_line or is_undecided):
+                self._pending.without_call.note_retry(has_succeeded=entry.sent)
+            if isinstance(decision, TryAgain):
+                self._prepare_retry(entry, decision, failure)
+                to_retry.append(entry)
             else:
-                entry.schedule(conditions.now, decision.delay_s)
-                _log_retry(entry, failure, decision.delay_s)
-            to_retry.append(entry)
-        self._waiting.put_back(to_retry)
+                final.setdefault((entry.caller, decision), []).append(entry)
+        self._pending.put_back(to_retry)
+        self._conclude(final)
+        self._give_up_waiting([entry for entry in to_retry if entry.caller.has_left])
+
+    def _prepare_retry(
+        self, entry: Entry, decision: TryAgain, failure: CommitUnconfirmed | NotCommitted | None
+    ) -> None:
+        entry.largest_batch = decision.largest_batch
+        if decision.largest_batch == 1 and not entry.is_in_line:
+            entry.low_priority = True
+            if entry.epoch and not entry.caller.has_left:
+                self._low_priority.add(entry)
+        # Without a failure of its own, the entry only repeats because its batch has failed, and needs no delay.
+        if failure is None:
+            self.tally.alone_after_group += int(decision.largest_batch == 1)
+        else:
+            entry.names = None  # it may have failed before it had named all
+            entry.schedule(self.clock.now(), decision.delay_s)
+            _log_retry(entry, failure, decision.delay_s)
+
+    def _conclude(self, final: dict[tuple[Caller, FinalDecision], list[Entry]]) -> None:
+        given_back: list[Entry] = []
         for (caller, decision), decided in final.items():
-            # Only an event with a lease may begin an outage, because the pause exists to save deliveries' attempts.
-            if isinstance(decision, Pause) and decided[0].epoch:
-                self.health.record_failed(decision.error)
-            elif isinstance(decision, Acknowledge):
+            if isinstance(decision, Acknowledge):
                 self.health.record_stored(entry.event.event_id for entry in decided)
+            # Only an event with a lease may begin an outage, because the pause exists to save deliveries' attempts.
+            elif decided[0].epoch:
+                given_back += () if decision.delay_s else decided
+                if isinstance(decision, Pause):
+                    self.health.record_failed(decision.error)
             caller.decided.put_nowait((decision, decided))
+        if given_back and self.in_order:
+            self._is_giving_back = True
+            self._pending.line.revoke_behind(given_back)
+            self._start_soon()
+        self._pending.remove([entry for decided in final.values() for entry in decided])
 
     def _record_failure(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         failure = entry.count_failure(result)

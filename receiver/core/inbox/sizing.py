@@ -18,24 +18,20 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from receiver.core.inbox.calls import BATCH_LIMIT_S
+from receiver.core.inbox.calls.run import BATCH_LIMIT_S
 from receiver.core.inbox.decision import LARGEST_BATCH
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.protocol.events.event import Event
-    from receiver.core.inbox.calls import HandlerCalls, Span
+    from receiver.core.inbox.calls.run import HandlerCalls, Span
 
 HOLD_TARGET_S: Final = 0.025
 """About what a web request takes, so a wait for a batch does not stand out. The batch's own waits for locks count, so
 batches shrink when their rows are busy."""
 BATCH_TARGET_S: Final = BATCH_LIMIT_S / 4
 """The target for a batch's time without locks. Such time delays no request, so it only has to stay below the limit."""
-SHORT_TRY_S: Final = 0.05
-"""The least time for an event in a short try. Our timer enforces it, because MySQL's lock timeout is at least 1 s."""
-SHORT_TRY_FACTOR: Final = 4
-"""A call that shares its CPU or a row with the other three transactions can take so many times as long as the last."""
 COMMITS_TO_DOUBLE: Final = 256
 """The commits that make up for one deadlock. Where size causes deadlocks, they settle at one in so many batches."""
 
@@ -78,7 +74,6 @@ class _Cost:
     base_s: float = 0.0
     overruns_left: int = 1
     singles_left: int = 0
-    only_queues: bool = False
     each_s: float = 0.0
     """The time of the latest transaction's calls and statements, divided by its events."""
 
@@ -152,23 +147,9 @@ class BatchSizer:
         """Return how many events like this one, which has a function, make a full batch."""
         return min(self.deadlock_limit.events, self._cost_of(event).largest_batch)
 
-    def only_queues(self, event: Event) -> bool:
-        """Whether the latest transaction with such an event has queued all its statements."""
-        return self._cost_of(event).only_queues
-
-    def is_quick(self, event: Event) -> bool:
-        """Whether the latest call for such an event took less than a batch may hold its locks."""
-        return 0 < self._cost_of(event).each_s < HOLD_TARGET_S
-
-    def short_try_s(self, events: Sequence[Event]) -> float:
-        """Return the time after which the call for these events is unusually long."""
-        costs = [self._cost_of(event) for event in events]
-        usual_s = max(cost.base_s for cost in costs) + sum(cost.each_s for cost in costs)
-        return max(SHORT_TRY_S, SHORT_TRY_FACTOR * usual_s)
-
     def update(self, calls: HandlerCalls, error: Exception | None) -> None:
         if error is None and calls.spans:
-            self._note(calls.spans, has_only_queued=calls.has_only_queued)
+            self._note(calls.spans)
             self.deadlock_limit.note_commit()
             self.commits += 1
         for name in self._by_type.keys() & {event.handler for event in calls.current}:
@@ -180,7 +161,7 @@ class BatchSizer:
     def _cost_of(self, event: Event) -> _Cost:
         return self._by_type.get(event.handler, _UNMEASURED)
 
-    def _note(self, spans: Sequence[Span], *, has_only_queued: bool) -> None:
+    def _note(self, spans: Sequence[Span]) -> None:
         if len(self._by_type) > _MAX_TYPES:
             self._by_type.clear()
         spans_by_type: defaultdict[str | None, list[tuple[Span, int]]] = defaultdict(list)
@@ -190,4 +171,3 @@ class BatchSizer:
         types = {event.event_id: event.handler for span in spans for event in span.events}
         for name, events in Counter(types.values()).items():
             self._by_type[name].note(events, spans_by_type[name], is_only_type=len(spans_by_type) == 1)
-            self._by_type[name].only_queues = has_only_queued

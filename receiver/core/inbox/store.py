@@ -21,7 +21,7 @@ from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import DuplicateKey, Kind, NotCommitted, Stage
 from orbit.runtime.logs import get_logger
 from orbit.runtime.throttle import BATCH_S
-from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
+from receiver.core.inbox.calls.run import HandlerCalls, function_of, unknown_type_failure
 from receiver.core.inbox.outcome import Applied, EventConflict, InvalidEvent, Premature, VersionConflict
 from receiver.core.inbox.record import Record, record_of
 from receiver.core.inbox.retries import Standing, family_of, is_outdated, may_have_relatives
@@ -48,11 +48,12 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter, Statement
     from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.events.event import Event
-    from receiver.core.inbox.calls import Dispatcher
+    from receiver.core.inbox.calls.run import Dispatcher
 
 STORE_TIMEOUT_S: Final = 5.0
-"""The time for one try. Several fit into a lease. It must stay below the sessions' `wait_timeout`, or MySQL would close
-the connection during a slow call."""
+"""The time for one try, unless the user allows calls more. Several fit into a lease. It must stay below the sessions'
+`wait_timeout`, or MySQL would close the connection during a slow call."""
+LONGEST_CALL_S: Final = 600
 
 MAX_ROUNDS: Final = 3
 """One call gives up after its transaction has failed this often with a duplicate key, or this often with NOT_NEWER.
@@ -137,7 +138,7 @@ class Store:
         return verdict
 
     async def apply_batch(self, events: Sequence[Event], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
-        """Store events of different tasks together, until `deadline` on the loop's clock.
+        """Store events of different tasks together, until `deadline` on the loop's clock. The calls keep their order.
 
         Return a verdict for each, which can be an InvalidEvent, a conflict, or the HandlerFailed of an unknown type of
         task. Raise the other errors of `apply`.
@@ -251,7 +252,7 @@ class Store:
             not_newer, succeeded_tasks = await self._compare_with_views(
                 transaction, records, SELECT_VERSIONS, self.scope
             )
-        newer = sorted((record for record in records if record.event_id not in not_newer), key=attrgetter("task_id"))
+        newer = [record for record in records if record.event_id not in not_newer]
 
         handled_earlier: dict[str, Verdict] = {}
         if newer and earlier_names:
@@ -265,31 +266,31 @@ class Store:
         # If a view has a success, ADVANCE_UNLESS_SUCCEEDED fails. The next round then finds that task in
         # `succeeded_tasks`, and updates its view without calling the handler.
         writes = [] if reads_views else [insert_events]
-        if views := [record.view for record in newer if record.task_id not in succeeded_tasks]:
+        by_key = sorted(newer, key=attrgetter("task_id"))
+        if views := [record.view for record in by_key if record.task_id not in succeeded_tasks]:
             writes.append((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
-        if views := [record.view for record in newer if record.task_id in succeeded_tasks]:
+        if views := [record.view for record in by_key if record.task_id in succeeded_tasks]:
             writes.append(ADVANCE_MANY.of(views))
         events = [record.event for record in newer if record.event_id not in handled_earlier]
         for_handler = [event for event in events if event.task_id not in succeeded_tasks]
         related = [] if calls is None else [event for event in events if may_have_relatives(event)]
         ranking = self._rank_in_families(related, earlier_names, succeeded_tasks)
         has_calls = calls is not None and any(function_of(self.on_result, event) for event in for_handler)
-        turn = calls.opening(transaction) if calls is not None and has_calls else []
+        opening = calls.opening(transaction) if calls is not None and has_calls else []
         # `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
         answers = await transaction.together(
             *((write, {}) for write in writes),
             *ranking,
             *checks,
-            *turn,
+            *opening,
             report_duplicate=not reads_views,
             then_application=has_calls,
         )
-        of_turn = [answers.pop() for _ in turn]
+        del answers[len(answers) - len(opening) :]
         if refused := self._admit.judge(answers[len(writes) + len(ranking) :], events):
             raise _Conflicts(refused)
 
         if calls is not None:
-            calls.note_opening(of_turn)
             highest = dict(answers[len(writes) + len(ranking) - 1].rows) if ranking else {}
             outdated = self._find_outdated(related, earlier_names, highest)
             await self._call_handler(calls, transaction, for_handler, outdated, ends_work=True)

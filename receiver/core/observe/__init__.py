@@ -2,6 +2,7 @@
 
 monitor, tally        /metrics, /livez and /readyz of a running receiver, and the counters behind them
 service               the base of a feature's loops and metrics
+lag                   reports that results are late, and which type of task delays them
 hangs                 whether a service hangs, so that the process needs a restart
 survey                runs the checks of `receiver status`, `receiver doctor` and the dashboard
 unanswered            stands in for the result of a query that has failed

@@ -7,6 +7,7 @@ supervises it, so a program that embeds a `Receiver` goes on.
 from __future__ import annotations
 
 import asyncio
+import math
 import traceback
 from contextlib import asynccontextmanager
 from functools import partial
@@ -16,12 +17,15 @@ from orbit.runtime.frames import current_frames
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process.loop import cancelled_at_exit
 from orbit.runtime.progress import MAX_TICKS, TICK_S, WATCHED_TASKS
-from receiver.core.handler.unreturned import UNRETURNED_CALLS, UnreturnedCalls
+from receiver.core.handler.running.unreturned import UNRETURNED_CALLS, UnreturnedCalls
+from receiver.core.inbox.store import STORE_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Iterator
     from types import FrameType
     from typing import Never
+
+_WAITING_FOR_CALLS: Final = frozenset({"inbox", "handler"})
 
 _log: Final = get_logger("receiver.observe.hangs")  # users' filters know this name
 
@@ -37,12 +41,13 @@ class _Wait(NamedTuple):
 class HangWatch:
     """The one source for `/livez`, systemd's watchdog and `Receiver.running`."""
 
-    def __init__(self, draining: asyncio.Event) -> None:
+    def __init__(self, draining: asyncio.Event, call_timeout_s: float = STORE_TIMEOUT_S) -> None:
         self.is_outage: Callable[[], bool] = lambda: False
         """Whether the database is unavailable. A handler may then wait for it on a connection of its own."""
         self.worker_stall: Callable[[], str | None] = lambda: None
         """Returns why no task can run. Only the worker knows its tasks' time limits, so it judges that itself."""
         self._draining = draining
+        self._ticks_for_call = math.ceil((call_timeout_s - STORE_TIMEOUT_S) / TICK_S)
         self._tasks: dict[asyncio.Task[Any], str] = {}
         self._calls = UnreturnedCalls()
         self._waits: dict[object, _Wait] = {}
@@ -91,7 +96,7 @@ class HangWatch:
             return {}
         by_service: dict[str, list[_Wait]] = {}
         for wait in self._waits.values():
-            if wait.ticks >= MAX_TICKS:
+            if wait.ticks >= MAX_TICKS + self._ticks_for_call * (wait.service in _WAITING_FOR_CALLS):
                 by_service.setdefault(wait.service, []).append(wait)
         return by_service
 

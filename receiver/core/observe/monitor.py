@@ -21,6 +21,7 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import CachedValue
 from orbit.sdk import OrbitError
+from receiver.core.inbox.lag import OTHER_SESSION, Lag
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.hangs import HangWatch
 from receiver.core.observe.service import Service
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from receiver.core.inbox.health import Health
     from receiver.core.inbox.store import Store
     from receiver.core.observe.backlog import Backlog
+    from receiver.core.observe.lag import LagWatch
     from receiver.core.observe.tally import Tally
     from receiver.core.quarantine.keeper import QuarantineWriter
     from receiver.core.quarantine.rows import Quarantine
@@ -86,6 +88,7 @@ class Monitor:
         loss: LossWatch,
         read_backlog: Callable[[], Awaitable[Backlog]] | None = None,
         hangs: HangWatch | None = None,
+        lag: LagWatch | None = None,
     ) -> None:
         self.services: list[Service] = []
         self.consumer = consumer
@@ -105,6 +108,7 @@ class Monitor:
         self._read_backlog = read_backlog
         self._failed_count = CachedValue(self._count_failed, every_s=COUNT_INTERVAL_S)
         self._extra_checks: dict[str, Callable[[], str | None]] = {}
+        self._lag = lag
         self.hangs = hangs or HangWatch(draining)
 
     @property
@@ -256,6 +260,16 @@ class Monitor:
             "Writes of the handler that were not part of their event's transaction.",
             self._mistakes.count,
         )
+        if self._lag is not None:
+            lag = self._lag.latest or Lag(0, OTHER_SESSION)
+            yield metrics.gauge(
+                "receiver_lag_seconds",
+                "How long the oldest result has waited for earlier calls, with the type of task that takes most of the"
+                " time, and its function's line. Both are empty for a lock of another session, and if none waits.",
+                {(lag.cause.task_type, lag.cause.line): lag.seconds},
+                "task_type",
+                "line",
+            )
         if self.loss.missing is not None:
             lost = self.loss.missing + self.loss.lost_for_good
             yield metrics.gauge(

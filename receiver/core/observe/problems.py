@@ -327,8 +327,9 @@ def _waiting_deliveries_problems(
         yield Problem(
             source="Orbit",
             title=f"The oldest waiting event is {span(backlog.overdue_s)} old",
-            advice="Events are stored, but too slowly. Start another receiver with the same settings. If only a few"
-            " events wait, look for a long transaction that locks their rows."
+            advice="Events are stored, but too slowly. With a handler, make it quicker, or let its calls name a lock."
+            " Without one, start another receiver with the same settings. If only a few events wait, look for a long"
+            " transaction that locks their rows."
             if storing
             else "No receiver seems to store events. Start one if none runs, and restart one that hangs. If one runs"
             " and answers, look for a long transaction that locks the rows of these events.",

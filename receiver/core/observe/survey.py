@@ -27,6 +27,7 @@ from orbit.sdk import OrbitClient, OrbitError
 from receiver import features
 from receiver.core.explanations import explain_error
 from receiver.core.observe.backlog import read_backlog
+from receiver.core.observe.lag import lag_problem, read_lag
 from receiver.core.observe.mistakes import RecordedMistake, read_mistakes
 from receiver.core.observe.problems import RECENTLY_STORED_S, find_problems
 from receiver.core.observe.unanswered import Unanswered, reason_if_unanswered
@@ -197,6 +198,9 @@ async def run_survey(
     if loss_check is not None and not isinstance(missing_fields, Unanswered):
         missed = await examination.ask("missed results", find_missed(client, lanes, settings))
     database_problem = reason_if_unanswered(database)
+    if database_problem is None and not (settings.inbox_only or examination.is_paused):
+        lag = await examination.ask("database", read_lag(lanes, settings.scope))
+        examination.warnings += [] if lag is None else [lag_problem(lag)]
     for feature in () if settings.inbox_only else features.installed():
         if database_problem is None:
             database_problem = reason_if_unanswered(await result_or_unanswered(feature.examine(examination)))

@@ -15,7 +15,7 @@ from orbit.protocol.encrypted import ENCRYPTED
 from orbit.runtime.exceptions import class_name, members, traceback_of
 from orbit.runtime.tracebacks import shorten
 from orbit.sdk.usercode.exceptions import MESSAGE_MAX, TRACEBACK_MAX, traceback_text
-from receiver.core.handler.hand_backs import CELERY_ENCRYPTED, handed_back_versions
+from receiver.core.records.hand_backs import CELERY_ENCRYPTED, handed_back_versions
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event

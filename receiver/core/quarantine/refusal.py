@@ -14,9 +14,9 @@ import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id, parse_key
-from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.core.inbox.outcome import EventConflict, HandlerFailed, Outcome
 from receiver.core.quarantine.failure import Failure, describe_failure
+from receiver.core.records.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.core.records.old_requests import MAX_DETAIL
 
 if TYPE_CHECKING:

@@ -25,9 +25,7 @@ if TYPE_CHECKING:
 
 RETRY_TIMEOUT_S: Final = 30.0
 BY_HAND_S: Final = 60
-"""The time for a transaction of a command, which has no lease to keep and no deliveries that wait behind it."""
-BY_HAND_TIMES: Final = LaneTimes(statement_s=BY_HAND_S, wait_timeout_s=BY_HAND_S + 2)
-"""For its lane, so that MySQL keeps the session while the handler takes its time."""
+"""The least time for a transaction of a command, which has no lease to keep."""
 
 _Verdict: TypeAlias = "Applied | EventRefused | Undecided | None"
 
@@ -40,13 +38,18 @@ class Retried(NamedTuple):
     key: str | None
 
 
+def by_hand_times(call_timeout_s: float) -> LaneTimes:
+    """Return the times of a command's lane. `work_s` is the time for each of its transactions."""
+    return LaneTimes(statement_s=BY_HAND_S, wait_timeout_s=BY_HAND_S + 2, work_s=max(BY_HAND_S, call_timeout_s))
+
+
 async def retry_in_order(
     queue: InboxQueue, quarantine: Quarantine, delivery_ids: Sequence[str]
 ) -> AsyncGenerator[Retried]:
     """Store these quarantined events for a command, in batches where their calls allow that.
 
-    Yield each one's end, in the given order. Each event has BY_HAND_S. The queue must be `in_order`, and goes on
-    meanwhile, so it cannot share the quarantine's lane.
+    Yield each one's end, in the given order. Each event is tried for BY_HAND_S. The queue must be `sequential`, and
+    goes on meanwhile, so it cannot share the quarantine's lane.
 
     Use it with `aclosing`. Raises like `retry_in_queue`, except for what is a verdict. Safe to cancel and to repeat.
     """

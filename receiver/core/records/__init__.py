@@ -31,6 +31,7 @@ failures        the handler's exception for each of those
 retries         the requests to try them again
 old_requests    the form in which releases up to 0.14.0 store such a request
 fence           the timestamp that reveals a restore from a backup
+hand_backs      reads the results that releases up to 0.14.0 have stored for `exactly_once` tasks
 join_states     the ids and states of what blocked tasks wait for
 holds           which rows keep an old task from being deleted
 outbox/         the tasks that an application has committed, as far as retention and restores must know them

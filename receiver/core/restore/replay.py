@@ -43,8 +43,8 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState
 from orbit.sdk.http.waiting import patiently
 from receiver import features
+from receiver.core.context.origin import REPLAYED_TASK
 from receiver.core.handler.call import Handler
-from receiver.core.handler.origin import REPLAYED_TASK
 from receiver.core.inbox.decision import Acknowledge, QueueTimeout
 from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.outcome import EventRefused, Outcome
@@ -120,38 +120,27 @@ class _ListedEvent(NamedTuple):
 
 
 class ReplayHandler(Handler):
-    """Calls the handler in the order of the events that were last passed to `expect`."""
+    """Knows which of the events that were last passed to `expect` were acknowledged."""
 
     def __init__(self, handler: OnResult, mistakes: Mistakes, reader: str) -> None:
         super().__init__(handler, mistakes, reader)
-        self._positions: dict[str, int] = {}
         self._acknowledged: Collection[str] = ()
 
-    def expect(self, events: Sequence[Event], acknowledged: Collection[str]) -> None:
-        """Take the next events, in the order of their calls, and the ids of those that were acknowledged."""
+    def expect(self, acknowledged: Collection[str]) -> None:
+        """Take the ids of those next events that were acknowledged."""
         self._acknowledged = acknowledged
-        self._positions = {event.event_id: position for position, event in enumerate(events)}
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
-        """Divide a transaction's events into calls, in the expected order. The store has sorted them by their keys.
-
-        A batch function only gets events together that follow each other: if function A is for events 1 and 3, and B
-        for event 2, then one call of A would let event 3 overtake event 2.
-
-        Acknowledged events never share a call with others, because `invoke` treats a whole call as one or the other.
-        """
-        ordered = sorted(events, key=lambda event: self._positions[event.event_id])
+        """Acknowledged events share no call with others, because `invoke` treats a whole call as one or the other."""
         calls = []
-        for _, run in groupby(ordered, lambda event: (self.function_for(event), event.event_id in self._acknowledged)):
+        for _, run in groupby(events, lambda event: event.event_id in self._acknowledged):
             calls += super().split(list(run))
         return calls
 
     def _is_replay_of(self, events: Sequence[Event]) -> bool:
         return any(event.event_id in self._acknowledged for event in events)
 
-    async def invoke(
-        self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope], *, undoable: bool = False
-    ) -> None:
+    async def invoke(self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope]) -> None:
         """Call the function. If it has had this result before, the tasks that it submits without a key are held back.
 
         Their keys are derived from the event, and Orbit may have run the same work already. A task with an explicit key
@@ -159,7 +148,7 @@ class ReplayHandler(Handler):
         """
         token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
         try:
-            await super().invoke(transaction, events, waiting, undoable=undoable)
+            await super().invoke(transaction, events, waiting)
         finally:
             REPLAYED_TASK.reset(token)
 
@@ -168,7 +157,7 @@ class ReplayHandler(Handler):
 async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission: Admission) -> AsyncIterator[Replay]:
     """Yield a Replay with its own connections, so that a receiver's deliveries do not wait behind it."""
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
-    pool = partial(LanePool, settings.dsn, hosts=hosts, allowance=settings.allowance)
+    pool = partial(LanePool, settings.dsn, times=settings.lane_times, hosts=hosts, allowance=settings.allowance)
     handler = None
     if settings.handler is not None:
         handler = ReplayHandler(settings.handler, settings.mistakes, settings.subscription_id)
@@ -180,7 +169,8 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
             Store(lanes, **for_store),
             settings.transactions,
             batch_size=settings.batch_size,
-            in_order=handler is not None,
+            budget_s=settings.call_timeout_s,
+            sequential=handler is not None,
         ) as queue,
     ):
         yield Replay(client, settings, queue, side_lanes, admission.earlier_names, handler=handler)
@@ -393,7 +383,7 @@ class Replay:
         else:
             ordered = _order_versions(events)
             acknowledged = await self._find_acknowledged([listed.entry for listed in events], source)
-            self._handler.expect([listed.event for listed in ordered], acknowledged)
+            self._handler.expect(acknowledged)
             await self._store_in_order(ordered)
         if source is not ReplaySource.ACKNOWLEDGED:
             await self.adoption.acknowledge([listed.entry.event_id for listed in events])

@@ -17,7 +17,7 @@ from msgspec.structs import asdict
 
 from orbit.protocol.events.event import Event
 from orbit.runtime.logs import get_logger
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed, Outcome
 from receiver.core.inbox.store import Store
 from receiver.core.records import event_sql, state, unhandled
@@ -132,7 +132,8 @@ class UnhandledReplay:
 
         async def attempt() -> Outcome:
             assert self._store.on_result is not None
-            calls = HandlerCalls(self._store.on_result, asyncio.get_running_loop().time() + BUDGET_S)
+            budget_s = max(BUDGET_S, self._settings.call_timeout_s)
+            calls = HandlerCalls(self._store.on_result, asyncio.get_running_loop().time() + budget_s)
             witness = unhandled.witness_of(self._scope_of(row.name))
             work = partial(self._call, row, event, calls)
             return await calls.transact(self._lane, work, self._settings.consumer_name, witness)

@@ -18,7 +18,7 @@ from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
 from orbit.mysql.connection.session import COLLATION
 from orbit.mysql.errors import StatementFailed
 from orbit.runtime.logs import get_logger
-from receiver.core.handler.lasting_tables import look_up_lasting_tables
+from receiver.core.handler.sql.nontransactional import look_up_nontransactional_tables
 from receiver.core.records.schema import (
     SHAPES,
     metadata,
@@ -91,7 +91,7 @@ def _judge_further_tables(found: Mapping[str, TableShape]) -> Iterator[Problem]:
 
 async def tables_without_rollback(transaction: Transaction) -> str:
     """Return the names of the first tables whose changes no transaction undoes, or an empty text."""
-    tables = await look_up_lasting_tables(transaction)
+    tables = await look_up_nontransactional_tables(transaction)
     return ", ".join(".".join(name) for name in tables.names[:_MAX_NAMED_TABLES])
 
 
@@ -128,7 +128,7 @@ async def check_handler_tables(lane: Lane) -> None:
     if left_out := await lane.read(find_settings_left_out, budget_s=CALL_TIMEOUT_S):
         reason, todo = left_out
         _log.warning("session settings left out", reason=reason, todo=todo)
-    await lane.read(look_up_lasting_tables, budget_s=CALL_TIMEOUT_S)
+    await lane.read(look_up_nontransactional_tables, budget_s=CALL_TIMEOUT_S)
 
 
 async def check_essentials(lane: Lane) -> None:

@@ -58,7 +58,7 @@ def wrap_connection(candidate: Any) -> Connection:
     if _is_instance(candidate, "sqlalchemy.orm", "scoped_session"):
         candidate = candidate()
     if _is_instance(candidate, "sqlalchemy.orm", "Session"):
-        from receiver.core.handler.binds import bind_of
+        from receiver.core.orm.binds import bind_of
         from receiver.receipts.default_bind import warn_of_other_binds
 
         bind = bind_of(candidate)

@@ -10,7 +10,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.settings import SettingsError
-from receiver.core.handler.origin import ORIGIN
+from receiver.core.context.origin import ORIGIN
 from receiver.receipts import values
 from receiver.receipts.call import CURRENT_TRANSACTION
 from receiver.receipts.first_time.direct_calls import is_direct_call

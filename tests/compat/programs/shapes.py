@@ -137,15 +137,21 @@ SHAPES = {
     "a wrapper around plain": wrapped(blocks),
     "a named wrapper around async": wraps(awaits)(wrapped(awaits)),
     "a named wrapper around plain": wraps(blocks)(wrapped(blocks)),
-    "a named wrapper with run_sync": runs_sync,
-    "a named wrapper with asyncio.run": runs_a_loop,
-    "a named wrapper with async_to_sync": runs_asgiref,
     "a wrapper that sets a context variable": sets_a_variable,
     "a wrapper that blocks and returns a coroutine": blocks_then_awaits,
     "async_to_sync": async_to_sync(awaits_a_thread),
     "sync_to_async of a wrapper": sync_to_async(wrapped(awaits)),
     "execute": lambda tx, event: tx.execute(row(event)),
     "session.execute": lambda tx, event: tx.session.execute(row(event)),
+    "the session for a thread": lambda tx, event: asyncio.to_thread(with_sync_session, tx.session, event),
+    "wait_for of async": lambda tx, event: asyncio.wait_for(awaits(tx, event), 60),
+}
+
+# Plain functions that cannot run the async code which they wrap.
+REFUSED = {
+    "a named wrapper with run_sync": runs_sync,
+    "a named wrapper with asyncio.run": runs_a_loop,
+    "a named wrapper with async_to_sync": runs_asgiref,
     "connection.run_sync": lambda tx, event: tx.connection.run_sync(with_sync_session, event),
     "the session for async": lambda tx, event: with_session(tx.session, event),
     "the session for async that catches": lambda tx, event: swallows(tx.session, event),
@@ -154,7 +160,6 @@ SHAPES = {
     "the connection for stream": lambda tx, event: streams(tx.connection, event),
     "the session for stream that catches": lambda tx, event: streams_and_swallows(tx.session, event),
     "the session for async with its own error": lambda tx, event: raises_its_own(tx.session, event),
-    "the session for a thread": lambda tx, event: asyncio.to_thread(with_sync_session, tx.session, event),
     "execute for async": lambda tx, event: awaits_it(tx.execute(row(event))),
     "a task of the running loop": lambda tx, event: asyncio.get_running_loop().create_task(awaits(tx, event)),
     "a task of the thread's loop": lambda tx, event: asyncio.get_event_loop().create_task(awaits(tx, event)),
@@ -165,7 +170,6 @@ SHAPES = {
     "create_task of execute": lambda tx, event: asyncio.create_task(tx.execute(row(event))),
     "ensure_future of async": lambda tx, event: asyncio.ensure_future(awaits(tx, event)),
     "ensure_future of execute": lambda tx, event: asyncio.ensure_future(tx.execute(row(event))),
-    "wait_for of async": lambda tx, event: asyncio.wait_for(awaits(tx, event), 60),
     "wait_for of execute": lambda tx, event: asyncio.wait_for(tx.execute(row(event)), 60),
     "shield of session.execute": lambda tx, event: asyncio.shield(tx.session.execute(row(event))),
 }

@@ -5,14 +5,9 @@ import pytest
 from tests.support.simulation.fleet import FLEET_DAYS
 from tests.support.simulation.grid import DAYS, DAYS_OF_DUPLICATES, measure
 
-SLOW_DAYS = {"queueing_on_one_row-0.03-0.001-backlog-quickest-3", "batch_loop-0.03-0.02-backlog-quickest-3"}
-KNOWN_MISS = pytest.mark.xfail(strict=True, reason="after a slowdown, three receivers take up to 9 % too long")
-
 
 def marks_of(number, day):
     """The steps share no factor with the grid's dimensions, so each size has every value in many combinations."""
-    if str(day) in SLOW_DAYS:
-        return pytest.mark.long, KNOWN_MISS
     if number % 37 == 0:
         return ()
     return pytest.mark.medium if number % 7 == 0 else pytest.mark.long

@@ -10,7 +10,7 @@ from orbit.error_numbers import LOCK_WAIT_TIMEOUT
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, NotCommitted
 from receiver import Router
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.database.admin import session

@@ -8,8 +8,8 @@ from tests.support.simulation.scenario import Fault, Function, Result, Scenario,
 
 
 def test_a_lock_that_outlasts_leases_is_no_outage():
-    """Seed 263. The later result keeps the first one in the queue, where it is tried until its lease is nearly over."""
-    results = [Result(1, state="NEEDS_REVIEW"), Result(1, version=2)]
+    """The later result keeps the first one in the queue, where it is tried until its lease is nearly over."""
+    results = [Result(1, None, state="NEEDS_REVIEW"), Result(1, None, version=2)]
     history = simulate(Scenario(results, [Fault(Trouble.LOCKED_VIEWS, lasts_s=400, rows=[1])], round_trip_s=0.02))
     assert history.violation is None
     assert min(history.latencies_s.values()) > 400
@@ -37,7 +37,7 @@ def test_the_pause_keeps_a_result_from_expiring(monkeypatch):
     assert simulate(scenario).violation == ("good result expired", "t1v1")
 
 
-@pytest.mark.parametrize(("call_s", "violation"), [(2.5, None), (3, "good result blamed")])
+@pytest.mark.parametrize(("call_s", "violation"), [(2.5, None), (3, "stepped aside without a reason")])
 def test_a_lock_wait_counts_towards_the_time_limit(call_s, violation):
     """This is a limit: if the call's time ends before MySQL reports the lock, it looks like any slow statement."""
     results = [Result(1, rows=[1], extra_s=call_s)]
@@ -46,12 +46,13 @@ def test_a_lock_wait_counts_towards_the_time_limit(call_s, violation):
     assert (history.violation and history.violation[0]) == violation
 
 
+@pytest.mark.parametrize("function", [Function(), None], ids=["function", "none"])
 @pytest.mark.parametrize("trouble", [Trouble.CONNECTION_CUT, Trouble.COMMIT_LOST])
-def test_a_result_outlasts_an_hour_of_lost_connections(trouble):
+def test_a_result_outlasts_an_hour_of_lost_connections(trouble, function):
     faults = [Fault(trouble, at=1, lasts_s=3600, share=0.5 if trouble is Trouble.CONNECTION_CUT else 1)]
-    history = simulate(Scenario([Result(1, at=2, rows=range(20))], faults))
+    history = simulate(Scenario([Result(1, function, at=2, rows=range(20))], faults))
     assert history.violation is None
-    assert history.attempts_lost
+    assert history.fired[trouble]
 
 
 @pytest.mark.parametrize("style", Style)
@@ -75,6 +76,6 @@ def test_a_lock_that_begins_late_postpones_the_deadline():
     """Seed 2012412. The application gets its lock only when a stalled COMMIT ends, so that fault ends late too."""
     stall = Fault(Trouble.COMMIT_LATE, at=0.1, lasts_s=200)
     lock = Fault(Trouble.LOCKED_VIEWS, at=1, lasts_s=150, rows=[1, 2])
-    history = simulate(Scenario([Result(1, at=0.5), Result(2, at=210)], [stall, lock]))
+    history = simulate(Scenario([Result(1, None, at=0.5), Result(2, None, at=210)], [stall, lock]))
     assert history.violation is None
     assert history.latencies_s["t2v1"] > 130

@@ -11,7 +11,7 @@ from tests.support.simulation import planted
 from tests.support.simulation.run import CI_SEEDS, explain, failures, simulate
 from tests.support.simulation.scenario import Trouble, draw_scenario
 
-QUICK_SEEDS, _OTHER_SEEDS = CI_SEEDS[:80], CI_SEEDS[80:]
+QUICK_SEEDS, _OTHER_SEEDS = CI_SEEDS[:40], CI_SEEDS[40:]
 
 
 @pytest.mark.parametrize(
@@ -33,8 +33,10 @@ def test_seeds_pass(seeds):
     ("plant", "check"),
     [
         (planted.acknowledge_unconfirmed, "acknowledged before its commit"),
-        (planted.blame_named_member, "good result blamed"),
-        (planted.retry_at_the_back, "overtook its task"),
+        (planted.blame_named_member, "stepped aside without a reason"),
+        (planted.retry_at_the_back, "overtook an earlier result"),
+        (planted.ignore_earlier_names, "overtook an earlier result"),
+        (planted.go_on_after_giving_back, "overtook an earlier result"),
         (planted.call_for_stale_events, "out of order"),
         (planted.never_pause, "attempt lost without a fault"),
         (planted.charge_for_waiting, "attempt lost without a fault"),

@@ -41,12 +41,12 @@ async def test_a_name_from_the_event_loses_no_update(receiver):
     await receiver.sql("CREATE TABLE topics (id INT PRIMARY KEY, forum_id INT, post_count INT)")
     await receiver.sql("INSERT INTO forums VALUES (1, 0)")
     await receiver.sql("INSERT INTO topics VALUES (7, 1, 0)")
-    (code,) = PAGE.blocks("Three speeds")
+    (code,) = PAGE.blocks("One at a time, in order")
     event = testing.make_event(labels={"forum": "1", "topic": "7"})
 
     async with session(receiver.dsns.admin) as other_call:
         await other_call.sql("BEGIN")
-        await other_call.sql(locks.lock_name("forum:1"))
+        await other_call.sql(locks.lock_rows(locks.rows_of("forum:1")))
         await other_call.sql("UPDATE topics SET post_count = 1")
         await other_call.sql("UPDATE forums SET post_count = 1")
         waiting = asyncio.create_task(

@@ -4,7 +4,7 @@ import asyncio
 
 from orbit.mysql.pool import LanePool
 from orbit.runtime import lease_clock
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records import state

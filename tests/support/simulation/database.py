@@ -1,10 +1,9 @@
-"""A model of MySQL at READ COMMITTED: sessions, exclusive row locks and deadlocks. A row's key is (table, id)."""
+"""A model of MySQL at READ COMMITTED: sessions, row locks and deadlocks. A row's key is (table, id)."""
 
 import asyncio
 import math
 from collections import defaultdict
-from contextlib import nullcontext
-from itertools import count
+from itertools import count, takewhile
 
 from orbit.error_numbers import DEADLOCK, LOCK_WAIT_TIMEOUT
 from orbit.mysql.times import DEFAULT_TIMES
@@ -24,10 +23,10 @@ class Database:
         """The versions for which the handler's work has committed, by task."""
         self.sessions = {}
         self.session_ids = count(1)
-        self.locks = defaultdict(asyncio.Lock)
         self.owners = {}
-        self.contended = set()
-        """Only these rows need a timer for their locks, and timers are most of what a run costs."""
+        """For each locked row, the sessions that have it, and whether each shares it."""
+        self.waiters = defaultdict(list)
+        """For each row, the sessions that wait for it, in their order."""
         self.started_at = -1000.0
         self.failed_at = -math.inf
         """When a fault has last hit a receiver's statement."""
@@ -51,12 +50,14 @@ class Database:
             history.check(result.version not in versions, "took effect twice", result.event_id)
             history.check(result.version >= max(versions, default=0), "out of order", result.event_id)
             versions.append(result.version)
+            history.note_effect(result)
         for result in map(history.results.get, stored):
             history.check(result.event_id not in history.discarded, "stored although discarded", result.event_id)
             view = self.rows.get(("views", str(result.task)))
             is_stale = view is not None and view["task_version"] > result.version
             has_effect = result.function is None or result.version in self.effects[result.task]
             history.check(has_effect or is_stale, "stored without effect", result.event_id)
+            history.awaited.pop(result.event_id, None)
 
 
 class Session:
@@ -73,6 +74,9 @@ class Session:
         self._job = None
         self._held = {}
         self._wanted = None
+        self._woken = asyncio.Event()
+        self.mark = None
+        self.busy_since = now()
         database.sessions[self.id] = self
         database.history.transactions_at.append(now())
 
@@ -86,35 +90,58 @@ class Session:
 
     def start(self, work):
         """Work goes on when its client has left, as a statement does in MySQL."""
-        self._job = asyncio.create_task(work)
+        self._job, self.busy_since = asyncio.create_task(work), now()
         return self._job
 
     def read(self, key):
         return self.writes.get(key) or self.database.rows.get(key)
 
-    async def lock(self, key, timeout_s=DEFAULT_TIMES.row_lock_s):
+    async def lock(self, key, timeout_s=DEFAULT_TIMES.row_lock_s, *, shared=False):
         if key in self._held:
             return
         database = self.database
-        if owner := database.owners.get(key):
-            database.contended.add(key)
-            database.history.note(self.name, "waits for", *key, "of", owner.name)
-        while owner is not None:
-            if owner is self:
-                # InnoDB would choose the transaction that has written least, which need not be this one.
-                database.history.deadlocks += 1
-                self.roll_back()
-                raise ServerError(DEADLOCK)
-            owner = database.owners.get(owner._wanted)
-        self._wanted = key
+        self._wanted = key, shared
         try:
-            async with asyncio.timeout(timeout_s) if key in database.contended else nullcontext():
-                await database.locks[key].acquire()
+            if blockers := self._blockers():
+                database.history.note(self.name, "waits for", *key, "of", blockers[0].name)
+                await self._wait_for(key, timeout_s)
+            database.owners.setdefault(key, {})[self], self._held[key] = shared, now()
+        finally:
+            self._wanted = None
+
+    async def _wait_for(self, key, timeout_s):
+        database = self.database
+        if self._waits_for(self):
+            # InnoDB would choose the transaction that has written least, which need not be this one.
+            database.history.deadlocks += 1
+            self.roll_back()
+            raise ServerError(DEADLOCK)
+        database.waiters[key].append(self)
+        try:
+            async with asyncio.timeout(timeout_s):
+                while self._blockers():
+                    self._woken.clear()
+                    await self._woken.wait()
         except TimeoutError:
             raise ServerError(LOCK_WAIT_TIMEOUT) from None
         finally:
-            self._wanted = None
-        database.owners[key], self._held[key] = self, now()
+            database.waiters[key].remove(self)
+            self._wake(key)
+
+    def _blockers(self):
+        if self._wanted is None:
+            return []
+        key, shared = self._wanted
+        ahead = takewhile(lambda other: other is not self, self.database.waiters.get(key, ()))
+        requests = [*self.database.owners.get(key, {}).items(), *((other, other._wanted[1]) for other in ahead)]
+        return [other for other, is_shared in requests if not (shared and is_shared)]
+
+    def _waits_for(self, session):
+        return any(other is session or other._waits_for(session) for other in self._blockers())
+
+    def _wake(self, key):
+        for waiter in self.database.waiters.get(key, ()):
+            waiter._woken.set()
 
     def commit(self):
         self.database.apply(self)
@@ -125,8 +152,10 @@ class Session:
         if locked_at and not self._is_application:
             self.database.history.lock_holds_s.append(now() - locked_at[0])
         for key in self._held:
-            del self.database.owners[key]
-            self.database.locks[key].release()
+            del self.database.owners[key][self]
+            if not self.database.owners[key]:
+                del self.database.owners[key]
+            self._wake(key)
         self._held, self.writes, self.effects = {}, {}, []
 
     def disconnect(self):

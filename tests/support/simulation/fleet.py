@@ -1,6 +1,7 @@
 """Days on which several receivers share a backlog of slow calls, and bounds on how close they come to their limit.
 
-The *limit* is one call at a time in each transaction of each running receiver.
+Each call names its own lock, and the receivers accept any order. The *limit* is one call at a time in each
+transaction of each running receiver.
 """
 
 from dataclasses import dataclass
@@ -45,7 +46,7 @@ class FleetDay:
 
     @property
     def alone_s(self):
-        return self.call_s + 3 * Scenario.round_trip_s + Scenario.commit_s
+        return self.call_s + 4 * Scenario.round_trip_s + Scenario.commit_s
 
     def faults(self):
         at = MORNING_S + CHANGE_S
@@ -65,10 +66,12 @@ class FleetDay:
 
     def measure(self):
         count = round(WORK_S / self.alone_s * Scenario.transactions * self.receivers)
-        results = [Result(task, Function(), MORNING_S, extra_s=self.call_s) for task in range(count)]
+        results = [Result(task, Function(), MORNING_S, extra_s=self.call_s, names=[task]) for task in range(count)]
         earlier = range(100 * self.receivers if self.change is Change.SLOWDOWN else 0)
-        quick = [Result(count + number, Function(), at=1 + number / 1000) for number in earlier]
-        scenario = Scenario(quick + results, self.faults(), receivers=self.receivers, delivery_s=self.delivery_s)
+        quick = [Result(count + number, Function(), at=1 + number / 1000, names=[count + number]) for number in earlier]
+        scenario = Scenario(
+            quick + results, self.faults(), receivers=self.receivers, delivery_s=self.delivery_s, any_order=True
+        )
         history = simulate(scenario)
         assert history.violation is None
         took_s = max(history.acknowledged_at.values()) - MORNING_S

@@ -102,14 +102,10 @@ class Day:
             each_s /= 8
         elif self.kind is not Kind.PLAIN and self.call_s < 0.1:
             each_s = self.call_s + (self.alone_s - self.call_s) / 8
-        # A quick receiver can hold the whole backlog, so further ones need not help; see `fleet`.
-        total_s = BACKLOG * each_s / Scenario.transactions
-        if self.kind is Kind.QUEUEING_ON_ONE_ROW:  # the transactions follow each other
-            return max(total_s, BACKLOG * (self.alone_s - self.call_s) / 8)
-        return total_s
+        return BACKLOG * each_s
 
     def results(self):
-        count, gap_s = (BACKLOG, 0) if self.load is Load.BACKLOG else (TRICKLE, self.alone_s / 2)
+        count, gap_s = (BACKLOG, 0) if self.load is Load.BACKLOG else (TRICKLE, 1.5 * self.alone_s)
         return [self._result(task, self.call_s, at=MORNING_S + task * gap_s) for task in range(count)]
 
     def earlier_results(self):
@@ -171,8 +167,8 @@ def measure(day):
     calls = sum(history.calls[result.event_id] for result in results)
     hold_s = 2 * day.round_trip_s + scenario.commit_s + EXTRA_HOLD_S
     long_holds = sum(held_s > hold_s for held_s in history.lock_holds_s)
-    # Each receiver finds out about a slowdown by itself, and may need two rounds of batches to adapt.
-    surprises = day.receivers if day.has_slowdown else 0
+    # The active receiver finds out about a slowdown by itself, and may need two rounds of batches to adapt.
+    surprises = 1 if day.has_slowdown else 0
     lost_s = INTERRUPTION_S if day.has_slowdown else 0
     return [
         Figure("seconds to the first row", min(stored_after_s), day.alone_s + START_S + lost_s),

@@ -1,13 +1,17 @@
-"""The user's functions, as the `Dispatcher` and the `Statements` of `receiver.core.inbox.calls`."""
+"""The user's functions, as the `Dispatcher` and the `Statements` of `receiver.core.inbox.calls.run`.
+
+The `Turn` and the `CallRecorder` are the real ones.
+"""
 
 import asyncio
 from functools import partial
 
-from orbit.mysql.errors import StatementFailed
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT
+from orbit.mysql.errors import Kind, StatementFailed
+from receiver.core.handler.batching import CallRecorder
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.habit import Habit
+from receiver.core.handler.profiles import Profiles
 from receiver.core.inbox.outcome import HandlerFailed, NoRoute
-from tests.support.simulation.clock import now
 from tests.support.simulation.database import ServerError
 from tests.support.simulation.scenario import Flaw, Style
 from tests.support.simulation.statements import CHECK_VIOLATED
@@ -21,6 +25,7 @@ class Functions:
 
     def __init__(self, history):
         self._history = history
+        self.profile_of = Profiles().of
 
     def function_for(self, event):
         result = self._history.results[event.event_id]
@@ -28,39 +33,46 @@ class Functions:
             raise HandlerFailed(event.event_id, "NoRoute", "", None, error=NoRoute())
         return result.function
 
-    def habit_of(self, event):
-        function = self.function_for(event)
-        if function.reads:
-            return Habit.ALONE
-        return Habit.OWN_TRANSACTION if function.has_own_transaction else Habit.SHARES
-
     async def statements_of(self, transaction):
         transaction.pipeline = transaction.pipeline or Pipeline(transaction)
         return transaction.pipeline
 
-    async def invoke(self, transaction, events, waiting, *, undoable):
+    async def invoke(self, transaction, events, waiting):
         results = [self._history.results[event.event_id] for event in events]
-        function, flaws = results[0].function, [result.flaw for result in results]
+        function, flaws, pipeline = results[0].function, [result.flaw for result in results], transaction.pipeline
+        recorder = CallRecorder(transaction, pipeline.turn, [self.profile_of(event) for event in events])
+        recorder.begin()
         self._history.calls.update(event.event_id for event in events)
         self._history.note(transaction.session.name, "calls", function.name, *(event.event_id for event in events))
-        if function.reads and not transaction.pipeline.has_turn:
-            await transaction.pipeline.take_turn()
+        for name in _names_of(results):
+            recorder.note_lock(frozenset([name]))
+            await pipeline.send([], events, name=name)
+            recorder.note_lock_granted()
         await asyncio.sleep(function.call_s + sum(result.extra_s for result in results))
         steps = [step for result in results for step in _steps(result)]
+        recorder.note_statement()
         if function.style is Style.QUEUEING:
-            transaction.pipeline.queued += [(step, events) for step in steps]
+            pipeline.queued += [(step, events) for step in steps]
         elif function.is_upsert:
-            await transaction.pipeline.send_as_one(steps, events)
+            await pipeline.send_as_one(steps, events)
         else:
             for round_trip in [steps] if function.batch else [[step] for step in steps]:
-                await transaction.pipeline.send(round_trip, events)
+                await pipeline.send(round_trip, events)
+        if function.reads:
+            recorder.leave_batch()
         if Flaw.CALL_HANGS in flaws:
             await asyncio.sleep(HANG_S)
         if Flaw.CALL_RAISES in flaws:
             raise HandlerFailed(events[0].event_id, "ValueError", "", None)
+        recorder.note_success()
 
     async def conclude(self, transaction, events):
         """No result has follow-up tasks."""
+
+
+def _names_of(results):
+    """A batch function can only name locks if all its results have some."""
+    return [name for result in results for name in result.names] if all(result.names for result in results) else []
 
 
 def _steps(result):
@@ -83,9 +95,8 @@ class Pipeline:
     def __init__(self, transaction):
         self._transaction = transaction
         self.first_sent_at = None
-        self.bulk_s = self.unanswered_s = 0.0
+        self.bulk_s = 0.0
         self.suspects = ()
-        self._needs_turn = self.has_turn = False
         self.queued = []
         """Each statement, with the events of the call that has queued it."""
 
@@ -100,21 +111,8 @@ class Pipeline:
     def locate_timeout(self, error):
         return error
 
-    async def take_turn(self):
-        async def wait(session):
-            timeout_s = self.clock.next_wait_s
-            self.clock.stop()
-            await session.lock(("state", "turn"), timeout_s)
-            self.clock.start()
-            self.has_turn = True
-
-        await self.send([wait], ())
-
-    def run_alone(self):
-        self._needs_turn = True
-
     async def flush(self):
-        await (self.take_turn() if self._needs_turn and not self.has_turn else self.send([], ()))
+        await self.send([], ())
 
     flush_last = flush
 
@@ -122,22 +120,42 @@ class Pipeline:
         is_first = self.first_sent_at is None and not self.queued
         await self.send(steps, events)
         if is_first:
-            self.bulk_s = now() - self.first_sent_at
+            self.bulk_s = self.turn.clock.now() - self.first_sent_at
 
-    async def send(self, steps, events):
-        queued, self.queued = self.queued, []
-        sent_at = now()
-        if self.first_sent_at is None:
-            self.first_sent_at = sent_at
+    def _waits(self, name):
+        turn = self.turn
+
+        async def take_turn(session):
+            await session.lock(("state", "turn"), shared=turn.is_named)
+            turn.note_granted()
+
+        async def end_wait(_):
+            turn.clock.start()
+
+        waits = [take_turn] if turn.is_due else []
+        if name is not None:
+            waits.append(lambda session: session.lock(("state", name)))
+        if waits:
+            turn.clock.stop()
+        return waits and [*waits, end_wait]
+
+    async def send(self, steps, events, *, name=None):
+        await self.turn.wait_to_send()
+        queued, self.queued, waits = self.queued, [], self._waits(name)
+        if self.first_sent_at is None and (queued or steps):
+            self.first_sent_at = self.turn.clock.now()
         try:
-            await self._transaction.run_as_application([step for step, _ in queued] + steps)
+            await self._transaction.run_as_application([*waits, *(step for step, _ in queued), *steps])
         except (StatementFailed, asyncio.CancelledError) as error:
-            if isinstance(error, asyncio.CancelledError):
-                self.unanswered_s = now() - sent_at
-            if self._transaction.answered < len(queued):
-                _, self.suspects = queued[self._transaction.answered]
-            if isinstance(error, StatementFailed) and not error.kind.is_transient:
-                raise HandlerFailed(
-                    (self.suspects or events)[0].event_id, "OperationalError", "", error.errno
-                ) from None
+            if 0 <= (answered := self._transaction.answered - len(waits)) < len(queued):
+                _, self.suspects = queued[answered]
+            if isinstance(error, StatementFailed):
+                self._note_failure(error, self.suspects or events or [event for _, own in queued for event in own])
             raise
+
+    def _note_failure(self, error, events):
+        if not error.kind.is_transient:
+            raise HandlerFailed(events[0].event_id, "OperationalError", "", error.errno) from None
+        is_blocked = error.errno == LOCK_WAIT_TIMEOUT and not self.turn.clock.is_stopped
+        if is_blocked or error.kind is Kind.RECONNECT:
+            self._transaction.session.database.history.troubled.update(event.event_id for event in events)

@@ -3,6 +3,7 @@
 import asyncio
 import math
 from collections import Counter
+from itertools import takewhile
 from random import Random
 
 from tests.support.simulation.clock import now
@@ -36,6 +37,33 @@ class History:
         self.lock_holds_s = []
         """For how long each of the receivers' transactions has locked shared rows."""
         self.application_waits_s = []
+        self.awaited = {}
+        """The results with a function that have neither taken effect nor stepped aside, in Orbit's order."""
+        self.troubled = set()
+        """The event ids of the results whose own call has met a lock or lost its connection."""
+
+    def note_arrival(self, result):
+        if result.function is not None and not result.is_stored:
+            self.awaited[result.event_id] = result
+
+    def note_effect(self, result):
+        """No result overtakes one with its name or without a name, unless that has stepped aside."""
+        if self.scenario.in_order and result.event_id in self.awaited:
+            for earlier in takewhile(lambda other: other is not result, self.awaited.values()):
+                may_overtake = result.names and earlier.names and not set(result.names) & set(earlier.names)
+                self.check(
+                    may_overtake or not self.is_good(earlier.event_id),
+                    "overtook an earlier result",
+                    result.event_id,
+                    earlier.event_id,
+                )
+        self.awaited.pop(result.event_id, None)
+
+    def note_step_aside(self, event_id):
+        result = self.awaited.pop(event_id, None)
+        if self.scenario.in_order and result is not None and self.is_good(event_id):
+            hangs = sum(other.hangs and other.function is result.function for other in self.scenario.results)
+            self.check(event_id in self.troubled or hangs >= 3, "stepped aside without a reason", event_id)
 
     def is_good(self, event_id):
         return not self.results[event_id].flaw and event_id not in self.discarded

@@ -3,6 +3,7 @@
 import asyncio
 import math
 from contextlib import suppress
+from types import SimpleNamespace
 
 from orbit.error_numbers import DEADLOCK, DUPLICATE_KEY
 from orbit.mysql.errors import (
@@ -80,8 +81,8 @@ class Lanes:
 
 
 class Transaction:
-    is_oceanbase = True
-    """The model has no shared locks either."""
+    is_oceanbase = False
+    dsn = SimpleNamespace(database="simulated")
 
     def __init__(self, session, writes):
         self.session = session
@@ -99,6 +100,10 @@ class Transaction:
     def answered(self):
         """How many statements of the last round trip are known to have succeeded."""
         return sum(at <= now() for at in self._answers_at)
+
+    def doom(self, failure):
+        self.failure = self.failure or failure
+        return failure
 
     async def identity(self):
         return self.connection_id, "server"

@@ -5,9 +5,9 @@ import asyncio
 from orbit.mysql.errors import CommitUnconfirmed
 from receiver.core.inbox import decision, queue
 from receiver.core.inbox.health import Health
+from receiver.core.inbox.line import Line, Place
 from receiver.core.inbox.outcome import Applied
 from receiver.core.inbox.store import Store
-from receiver.core.inbox.waiting import WaitingEntries
 
 
 def acknowledge_unconfirmed(monkeypatch):
@@ -31,7 +31,24 @@ def blame_named_member(monkeypatch):
 
 
 def retry_at_the_back(monkeypatch):
-    monkeypatch.setattr(WaitingEntries, "put_back", WaitingEntries.add)
+    close = Line.close
+
+    def close_and_move(self, place):
+        close(self, place)
+        self.remove(place.entries)
+        for entry in place.entries:
+            self.append(entry)
+
+    monkeypatch.setattr(Line, "close", close_and_move)
+
+
+def ignore_earlier_names(monkeypatch):
+    monkeypatch.setattr(Place, "_must_follow", lambda self, earlier: earlier.names is None)
+
+
+def go_on_after_giving_back(monkeypatch):
+    monkeypatch.setattr(Line, "revoke_behind", lambda *_: None)
+    monkeypatch.setattr(queue.InboxQueue, "_is_giving_back", property(lambda _: False, lambda *_: None), raising=False)
 
 
 def call_for_stale_events(monkeypatch):

@@ -2,18 +2,21 @@
 
 import asyncio
 from collections import defaultdict
+from itertools import takewhile
 
 from orbit.mysql.errors import DatabaseError
 from orbit.sdk import Unavailable
 from receiver.core.consume.deliveries import DeliveryHandler
 from receiver.core.consume.path import MAX_IN_FLIGHT_UNBATCHED
 from receiver.core.consume.services import _pause_in_outages
+from receiver.core.consume.standby import Standby
 from receiver.core.inbox.capacity import MAX_CAPACITY
 from receiver.core.inbox.outcome import EventRefused
 from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.observe.tally import Tally
+from tests.support.simulation.clock import later
 from tests.support.simulation.handler import Functions
 from tests.support.simulation.lanes import Lanes
 from tests.support.wire.events import QUEUE
@@ -31,7 +34,7 @@ class Process:
         self.held = 0
         self._leases_by_task = defaultdict(dict)
         self._is_paused = True
-        self._has_stopped = False
+        self._has_stopped = self._is_rewinding = False
         self._draining = asyncio.Event()
         self._handling = []
         self._lanes = Lanes(database, name)
@@ -44,15 +47,21 @@ class Process:
             batch_size=scenario.batch_size,
             draining=self._draining,
             find_discarded=self._find_discarded,
+            in_order=scenario.in_order,
             clock=clock,
             jitter=self._history.random.random,
         )
-        self._handler = DeliveryHandler(self._queue, Tally(), self._keep, name=name, subscription_id="simulated")
+        self._handler = DeliveryHandler(
+            self._queue, Tally(), self._keep, name=name, subscription_id="simulated", is_renewed=scenario.has_functions
+        )
+        self._standby = Standby(Tally(), self._store.has_stored_within, self._queue)
+        self._clock = clock
         self._main = self._start(self._run())
+        self._handing_over = self._start(self._standby.follow_hand_overs(self._pause_or_resume))
 
     @property
     def capacity(self):
-        is_taking = not (self._is_paused or self._has_stopped or self._draining.is_set())
+        is_taking = not (self._is_paused or self._has_stopped or self._is_rewinding or self._draining.is_set())
         return min(self._most, self._queue.capacity()) if is_taking else 0
 
     def take(self, leases):
@@ -62,6 +71,13 @@ class Process:
         for lease in leases:
             self._leases_by_task[lease.delivery.event.task_id][lease.delivery.delivery_id, lease.delivery.epoch] = lease
         self._handling.append(self._start(self._handler(deliveries, self._end)))
+
+    def renew(self, lease, deadline):
+        delivery = lease.delivery
+        is_held = (delivery.delivery_id, delivery.epoch) in self._leases_by_task[delivery.event.task_id]
+        if renews := self._history.scenario.has_functions and is_held and not self._has_stopped:
+            self._handler.renew(delivery.delivery_id, self._clock.from_monotonic(deadline))
+        return renews
 
     def holds(self, event):
         return not self._has_stopped and any(name == event.event_id for name, _ in self._leases_by_task[event.task_id])
@@ -76,7 +92,7 @@ class Process:
         self._subscription.wake()
 
     def _pause_or_resume(self):
-        if self._queue.health.outage:
+        if self._queue.health.outage or self._standby.is_paused:
             self.pause()
         else:
             self.resume()
@@ -102,7 +118,7 @@ class Process:
         for leases in self._leases_by_task.values():
             for lease in leases.values():
                 lease.is_excused = True
-        for task in (self._main, *self._handling):
+        for task in (self._main, self._handing_over, *self._handling):
             task.cancel()
 
     async def _run(self):
@@ -137,11 +153,21 @@ class Process:
         for delivery in deliveries:
             leases, key = self._leases_by_task[delivery.event.task_id], (delivery.delivery_id, delivery.epoch)
             if error is None:
-                self._history.check(next(iter(leases)) == key, "overtook its task", delivery.delivery_id)
+                earlier = takewhile(lambda lease, own=leases[key]: lease is not own, leases.values())
+                overtook = any(lease.delivery.event.task_version < delivery.event.task_version for lease in earlier)
+                self._history.check(not overtook, "overtook its task", delivery.delivery_id)
                 self._subscription.acknowledge(leases.pop(key))
             else:
                 self._subscription.release(leases.pop(key), error)
         self.held -= len(deliveries)
         if isinstance(error, Unavailable):
             self.pause()
+        self._is_rewinding |= self._history.scenario.in_order and error is not None and not getattr(error, "delay_s", 0)
+        if self._is_rewinding and not self.held:
+            later(self._history.scenario.delivery_s, self._end_rewinding)
+        self._subscription.wake()
+
+    def _end_rewinding(self):
+        self._is_rewinding = False
+        self._queue.rewound()
         self._subscription.wake()

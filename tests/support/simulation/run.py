@@ -55,7 +55,8 @@ def _time_to_decide_s(scenario):
     for result in scenario.results:
         if result.flaw in {Flaw.CALL_HANGS, Flaw.STATEMENT_HANGS}:
             work_s += ATTEMPTS * STORE_TIMEOUT_S
-        call_s = result.function.call_s + result.extra_s if result.function else 0
+        function = result.function
+        call_s = function.call_s + min(function.statement_s, STORE_TIMEOUT_S) + result.extra_s if function else 0
         work_s += 3 * (call_s + scenario.commit_s + (4 + len(result.rows)) * scenario.round_trip_s)
     return LONGEST_PROBE_S + 2 * LEASE_S + work_s
 

@@ -29,9 +29,8 @@ class Function:
     is_upsert: bool = False
     """Whether a batch function writes all its rows with one statement, instead of a list."""
     reads: bool = False
-    """Whether its calls run alone. The model has no shared locks, so they only wait for each other."""
-    has_own_transaction: bool = False
-    """Whether its calls run beside others, but share no transaction, like those with a `lock` or an ORM."""
+    """Whether MySQL answers a statement of each call with rows."""
+    line = "handler.py:1"
 
     @property
     def batch(self):
@@ -63,6 +62,12 @@ class Result:
     state: str = "SUCCEEDED"
     is_stored: bool = False
     """Whether the inbox has it from the start."""
+    names: Sequence[int] = ()
+    """Its call begins by locking these."""
+
+    @property
+    def hangs(self):
+        return self.flaw in {Flaw.CALL_HANGS, Flaw.STATEMENT_HANGS}
 
     @property
     def event_id(self):
@@ -124,7 +129,16 @@ class Scenario:
     transactions: int = 4
     spare_transactions: int = 2
     batch_size: int | None = None
+    any_order: bool = False
     seed: int = 0
+
+    @cached_property
+    def has_functions(self):
+        return any(result.function for result in self.results)
+
+    @property
+    def in_order(self):
+        return self.has_functions and not self.any_order
 
     @cached_property
     def faults_by_trouble(self):
@@ -138,8 +152,8 @@ def draw_scenario(seed):
     results = _draw_results(random, rows)
     if seed % 5 == 0:
         results = [replace(result, function=_reading(result.function)) for result in results]
-    elif seed % 5 == 1:
-        results = [replace(result, function=_with_own_transaction(result.function)) for result in results]
+    elif seed % 5 in {1, 2}:
+        results = _with_names(random, results)
     troubles = random.sample(list(Trouble), random.randint(1, 4))
     return Scenario(
         results,
@@ -147,6 +161,7 @@ def draw_scenario(seed):
         round_trip_s=random.choice([0.0005, 0.002, 0.02]),
         transactions=random.choice([1, 2, 4, 4]),
         batch_size=random.choice([None, None, None, 1, 4]),
+        any_order=seed % 7 == 0,
         seed=seed,
     )
 
@@ -157,9 +172,14 @@ def _reading(function):
     return function and replace(function, reads=function.style is not Style.QUEUEING)
 
 
-@cache
-def _with_own_transaction(function):
-    return function and replace(function, has_own_transaction=function.style is Style.PLAIN)
+def _with_names(random, results):
+    """All calls of a function name as many locks, but a few name none."""
+    names = range(random.choice([2, 3, 20]))
+    count = {result.function: random.choice([0, 1, 1, 1, 2]) for result in results if result.function}
+    return [
+        replace(result, names=random.sample(names, count.get(result.function, 0) * (random.random() < 0.9)))
+        for result in results
+    ]
 
 
 def _draw_results(random, rows):

@@ -6,8 +6,8 @@ from operator import itemgetter
 from orbit.error_numbers import DUPLICATE_KEY
 from orbit.mysql.statement import Written
 from orbit.mysql.transaction import Answer
-from receiver.core.inbox import abandoned
 from receiver.core.inbox import statements as sql
+from receiver.core.inbox.calls import abandoned
 from receiver.core.records import families
 from tests.support.simulation.clock import now
 from tests.support.simulation.database import ServerError
@@ -87,9 +87,20 @@ async def _uptime(_, session):
 
 async def _sessions(_, session):
     return [
-        (other.id, "", "", "", "Query" if other.is_busy else "Sleep", int(now() - other.idle_since))
+        (other.id, "", "", "", "Query", int(now() - other.busy_since))
+        if other.is_busy
+        else (other.id, "", "", "", "Sleep", int(now() - other.idle_since))
         for other in session.database.sessions.values()
     ]
+
+
+async def _mark(parameters, session):
+    session.mark = f"{parameters['prefix']}{session.id}"
+
+
+async def _marked(parameters, session):
+    holders = (other.id for other in session.database.sessions.values() if other.mark == parameters["name"])
+    return [(next(holders, None),)]
 
 
 async def _kill(parameters, session):
@@ -109,6 +120,8 @@ _MEANINGS = {
     id(abandoned._UPTIME): _uptime,
     id(abandoned._SESSIONS): _sessions,
     id(abandoned._KILL): _kill,
+    id(abandoned._MARK): _mark,
+    id(abandoned._MARKED): _marked,
     id(families.RAISE_MANY): _raise_families,
     id(families.READ): _read_families,
 }

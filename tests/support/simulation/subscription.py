@@ -12,6 +12,7 @@ from tests.support.simulation.scenario import Trouble
 from tests.support.wire.events import an_event
 
 LEASE_S = 30
+RENEW_AFTER_S = 10
 SAFETY_MARGIN_S = 0.25
 ATTEMPTS = 10
 
@@ -34,6 +35,8 @@ def event_of(result):
 class Lease:
     delivery: Delivery
     began_at: float
+    holder: object
+    is_released: bool = False
     is_excused: bool = False
     """Whether a fault has happened that may cost even a good result this attempt."""
 
@@ -47,6 +50,7 @@ class Subscription:
         self._ready = deque()
         self._due = deque()
         """The retries: results whose delay is over."""
+        self._numbers = {}
         self._given_back = set()
         self._leases = {}
         self._epochs = Counter()
@@ -54,6 +58,10 @@ class Subscription:
         self._is_delivering = False
 
     def offer(self, *event_ids):
+        for event_id in event_ids:
+            if event_id not in self._numbers:
+                self._numbers[event_id] = len(self._numbers)
+                self._history.note_arrival(self._history.results[event_id])
         self._ready += event_ids
         self.wake()
 
@@ -68,17 +76,26 @@ class Subscription:
 
     def _deliver(self):
         self._is_delivering = False
+        if self._history.scenario.in_order:
+            self._ready, self._due = (deque(sorted(ids, key=self._numbers.get)) for ids in (self._ready, self._due))
         for receiver in self._history.random.sample(self.receivers, len(self.receivers)):
-            leases = self._lease_first(self._ready, receiver.capacity - receiver.held)
+            if self._must_stand_by(receiver):
+                continue
+            leases = self._lease_first(self._ready, receiver.capacity - receiver.held, receiver)
             room = retry_room(receiver.capacity, 0, [0] * (receiver.held + len(leases)))
-            if leases := leases + self._lease_first(self._due, room.deliveries):
+            if leases := leases + self._lease_first(self._due, room.deliveries, receiver):
                 receiver.take(leases)
                 self.wake()  # their arrival can change its capacity
 
-    def _lease_first(self, event_ids, count):
-        return [self._lease(event_ids.popleft()) for _ in range(min(count, len(event_ids)))]
+    def _must_stand_by(self, receiver):
+        is_elsewhere = (lease.holder is not receiver or lease.is_released for lease in self._leases.values())
+        return self._history.scenario.in_order and any(is_elsewhere)
 
-    def _lease(self, event_id):
+    def _lease_first(self, event_ids, count, receiver):
+        delayed = event_ids is self._due
+        return [self._lease(event_ids.popleft(), receiver, delayed) for _ in range(min(count, len(event_ids)))]
+
+    def _lease(self, event_id, receiver, delayed):
         self._epochs[event_id] += 1
         delivery = Delivery(
             delivery_id=event_id,
@@ -88,15 +105,24 @@ class Subscription:
             deadline=now() + LEASE_S - SAFETY_MARGIN_S,
             epoch=self._epochs[event_id],
             given_back=event_id in self._given_back,
+            delayed=delayed,
         )
         self._given_back.discard(event_id)
         if self._can_discard(delivery) and self._history.strikes(Trouble.DISCARD, event_id):
             self._history.discarded.add(event_id)
-        lease = self._leases[event_id] = Lease(delivery, now())
-        later(LEASE_S, self._requeue, lease)
+        lease = self._leases[event_id] = Lease(delivery, now(), receiver)
+        later(RENEW_AFTER_S, self._renew_or_let_end, lease)
         if delivery.epoch <= 2 and self._history.strikes(Trouble.DUPLICATE, event_id):
             later(self._history.random.choice([0, 0.05, 1]), lambda: self._requeue(lease, uses_attempt=False))
         return lease
+
+    def _renew_or_let_end(self, lease):
+        if self._leases.get(lease.delivery.delivery_id) is not lease:
+            return
+        if lease.holder.renew(lease, now() + LEASE_S - SAFETY_MARGIN_S):
+            later(RENEW_AFTER_S, self._renew_or_let_end, lease)
+        else:
+            later(LEASE_S - RENEW_AFTER_S, self._requeue, lease)
 
     def _can_discard(self, delivery):
         """A discard may come too late for a try that is under way. Without a function, it protects no rows."""
@@ -115,6 +141,7 @@ class Subscription:
             del self._leases[event_id]
             history.acknowledged_at[event_id] = now()
             self._decide(event_id)
+            self.wake()
 
     def release(self, lease, error):
         """Follow the SDK: with an attempt used and no delay, the delivery comes again when its lease ends."""
@@ -122,7 +149,10 @@ class Subscription:
         uses_attempt = error.started if isinstance(error, RetryLater | Unavailable) else True
         # In an outage, only deliveries that have begun may lose an attempt.
         lease.is_excused |= min(database.failed_at, database.tried_at.get(event_id, -1)) >= lease.began_at
+        lease.is_released = True
         if isinstance(error, RetryLater):
+            if error.delay_s:
+                history.note_step_aside(event_id)
             is_refused = error.cause is not None and read_cause(error.cause).outcome not in _DATABASE_OUTCOMES
             history.check(not (is_refused and history.is_good(event_id)), "good result blamed", event_id, error.cause)
             self._requeue(lease, uses_attempt=uses_attempt, delay_s=error.delay_s)
@@ -151,13 +181,15 @@ class Subscription:
             history.check(lease.is_excused, "attempt lost without a fault", event_id)
             history.check(not has_expired, "good result expired", event_id)
         if has_expired:
+            history.awaited.pop(event_id, None)
             self._decide(event_id)
         elif delay_s:
             later(delay_s, self._make_due, event_id)
         else:
             if not uses_attempt:
                 self._given_back.add(event_id)
-            later(0, self.offer, event_id)
+            self._ready.append(event_id)
+        later(0, self.wake)
 
     def _decide(self, event_id):
         self.undecided.pop(event_id, None)

@@ -29,7 +29,7 @@ from orbit.error_numbers import ROW_IS_REFERENCED, ROW_IS_REFERENCED_BY, TABLE_D
 from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import format_time
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.records import locks, rebuilds, state, user_tables
 from receiver.core.records.catalog import read_account
 from receiver.core.records.rebuilds import Hold
@@ -96,7 +96,7 @@ class Rebuild(ReprocessRun):
             raise RepairRefused(hold.reason)
         elif not dry_run:
             if tx.is_oceanbase:  # no query waits for an uncommitted event there, but its call has the turn
-                turn = locks.lock_turn(self._scope["consumer_name"], locks.TurnMode.EXCLUSIVE, is_oceanbase=True)
+                turn = locks.lock_turn(self._scope["consumer_name"], shared=False)
                 await tx.execute(Statement(turn))
             owner = self._scope["consumer_name"] if hold is None else hold.owner
             own = Hold(owner, self.name, self._options.tables, self._options.command(self.name), replaces=hold)
@@ -104,7 +104,7 @@ class Rebuild(ReprocessRun):
 
     def _new_calls(self) -> HandlerCalls:
         deadline = asyncio.get_running_loop().time() + LONGEST_STEP_S
-        return HandlerCalls(self._handler, deadline, short_s=lambda events: BUDGET_S * len(events))
+        return HandlerCalls(self._handler, deadline, call_s=lambda events: self._budget_s * len(events))
 
     async def _advance(self, calls: HandlerCalls, tx: Transaction, position: Position) -> None:
         hold = self._require_own(await self._lock_hold(tx))

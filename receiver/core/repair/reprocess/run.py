@@ -29,13 +29,11 @@ from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
-from receiver.core.inbox.blameless import Blameless
-from receiver.core.inbox.call_clock import LONGEST_WAIT_S
-from receiver.core.inbox.calls import HandlerCalls, function_of
-from receiver.core.inbox.habit import Habit
+from receiver.core.inbox.calls.rescheduled import Rescheduled
+from receiver.core.inbox.calls.run import HandlerCalls, function_of
 from receiver.core.inbox.retries import family_of
 from receiver.core.inbox.sizing import HOLD_TARGET_S, DeadlockLimit
-from receiver.core.inbox.store import STORE_TIMEOUT_S
+from receiver.core.inbox.store import LONGEST_CALL_S, STORE_TIMEOUT_S
 from receiver.core.records import event_sql, rebuilds, state
 from receiver.core.records.access import NOW, RowReader
 from receiver.core.records.body import BodyState, classify_body
@@ -64,11 +62,11 @@ _TRIES: Final = 12
 _READ_TRIES: Final = 30
 _MAX_INSERT_TIME: Final = timedelta(seconds=STORE_TIMEOUT_S)
 """The INSERT of a row ends at most this long after its `accepted_at`, so a query for new rows goes back this far."""
-_OCEANBASE_MARGIN: Final = timedelta(seconds=STORE_TIMEOUT_S + LONGEST_WAIT_S + 2)
+_OCEANBASE_MARGIN: Final = timedelta(seconds=LONGEST_CALL_S + 30)
 """How much further that query goes back on OceanBase.
 
-There, no query waits for an uncommitted INSERT, whose transaction may also wait for its turn. And the clocks of two
-servers may differ by two seconds.
+There, no query waits for an uncommitted INSERT, whose transaction may take as long as any call, and also wait for its
+turn. And the clocks of two servers may differ by two seconds.
 """
 
 
@@ -148,7 +146,9 @@ class ReprocessRun:
         *,
         options: Options | None = None,
         batch_size: int | None = None,
+        budget_s: float = BUDGET_S,
     ) -> None:
+        self._budget_s = budget_s
         self._lane = lane
         self._index = index
         self._scope = scope
@@ -266,7 +266,7 @@ class ReprocessRun:
         return await self._with_retries(attempt)
 
     def _new_calls(self) -> HandlerCalls:
-        return HandlerCalls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
+        return HandlerCalls(self._handler, asyncio.get_running_loop().time() + self._budget_s)
 
     async def _step(self, calls: HandlerCalls, tx: Transaction) -> Position:
         self._fence.require(tx)
@@ -340,7 +340,7 @@ class ReprocessRun:
         """React to a change of the inbox. An idempotent run allows both kinds."""
 
     def _shares(self, event: Event) -> bool:
-        return function_of(self._handler, event) is None or self._handler.habit_of(event) is Habit.SHARES
+        return function_of(self._handler, event) is None or self._handler.profile_of(event).can_batch
 
     async def _index_new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
         rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._extra_margin})
@@ -378,7 +378,7 @@ class ReprocessRun:
         while True:
             try:
                 return await call()
-            except (_Superseded, Blameless):
+            except (_Superseded, Rescheduled):
                 pass
             except (NotCommitted, CommitUnconfirmed) as error:
                 failures += 1

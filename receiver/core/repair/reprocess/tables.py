@@ -10,8 +10,8 @@ from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 from typing import TYPE_CHECKING, Final
 
-from receiver.core.handler.effects import written_table
-from receiver.core.handler.guard import NotAllowed, StatementGuard
+from receiver.core.handler.sql.guard import NotAllowed, StatementGuard
+from receiver.core.handler.sql.targets import written_table
 from receiver.core.records.schema import is_our_table, receiver_bodies, receiver_outbox
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from sentry_sdk.integrations.celery import _wrap_task_call
 
 from receiver.celery.tracer import awaiting
-from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.sql.guard import NotAllowed
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - fixtures

@@ -7,7 +7,7 @@ import pytest
 from receiver.celery import app_of
 from receiver.celery.messages import large
 from receiver.celery.messages.conversion import build_announcement
-from receiver.core.handler.origin import ORIGIN, Origin
+from receiver.core.context.origin import ORIGIN, Origin
 from receiver.outbox.records.inserts import DIGEST_LABEL
 from receiver.testing import apply, make_event, run_tasks
 from tests.support.receiver.celery_apps import flow_jobs as flows

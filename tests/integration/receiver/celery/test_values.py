@@ -15,7 +15,7 @@ from kombu.exceptions import ContentDisallowed
 
 from receiver.celery.messages import values
 from receiver.celery.messages.conversion import build_announcement
-from receiver.core.handler.origin import ORIGIN, Origin
+from receiver.core.context.origin import ORIGIN, Origin
 from receiver.outbox.records.inserts import DIGEST_LABEL
 from receiver.testing import run_tasks
 

@@ -149,8 +149,8 @@ def test_importing_is_lazy_and_logs_go_to_the_programs_logging_without_data():
     program = """if True:
         import logging, sys, receiver
         loaded = {name for name in sys.modules if name.startswith(("orbit.", "receiver.", "sqlalchemy"))}
-        needed = {"orbit.runtime.exports", "receiver.features", "receiver.core.handler.after_import"}
-        packages = {"orbit.runtime", "receiver.core", "receiver.core.handler"}
+        needed = {"orbit.runtime.exports", "receiver.features", "receiver.core.after_import"}
+        packages = {"orbit.runtime", "receiver.core"}
         assert loaded == needed | packages, loaded
         import structlog
         from orbit.runtime.logs import get_logger

@@ -68,8 +68,10 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert sorted(await desk.listed(limit=3)) == before
         assert (await desk.listed(queue="mail"), await desk.listed(name="shop.charge")) == (["letter"], ["member"])
 
-        first, status = await desk.open("./"), await collect_status(desk.settings, None)
-        assert first.title == status["verdict"] == "4 tasks need a person, and no worker serves the queue mail"
+        # While the failed result has its next attempt, it counts as being retried.
+        verdict = "4 tasks need a person, and no worker serves the queue mail"
+        first = await eventually(lambda: desk.open("./"), lambda page: page.title == verdict)
+        status = await eventually(lambda: collect_status(desk.settings, None), lambda one: one["verdict"] == verdict)
         assert status["unserved_queues"] == ["mail"]
         assert {"Flows", "Workers", "Schedules"} <= {label for label, _ in first.links}
         assert (bool(status["problems"]), "verdict problem" in first.html) == (True, True)

@@ -15,7 +15,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
 from orbit.sdk import InvalidConfiguration, TaskContext
 from receiver import App, once, outbox
-from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.sql.guard import NotAllowed
 from receiver.testing import run_tasks, submitted
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.manual_examples import engine_of

@@ -12,7 +12,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from receiver.app.revoked import RevocationLookup, RevocationReader
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.access import LONG_AGO, RowReader
 from receiver.core.records.join_states import after_join_id

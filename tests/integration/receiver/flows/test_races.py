@@ -14,7 +14,7 @@ from orbit.sdk import InvalidRequest
 from receiver import App
 from receiver.app.revoked import RevocationLookup, RevocationReader
 from receiver.core.handler.mistakes import Mistakes
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.restore.replay import ReplayHandler
 from receiver.core.settings import DEFAULT_NAME
@@ -185,12 +185,12 @@ async def test_a_task_that_a_replay_derives_is_only_in_doubt_if_its_last_member_
     deriving.on("parent")(derive)
     deriving.ignore(step.name)
     handler = ReplayHandler(deriving, Mistakes(), "reader")
-    handler.expect([first], {first.event_id})
+    handler.expect({first.event_id})
     await flows.store(first, handler=handler)
     await flows.check()
     assert [await flows.state(key) for key in keys] == [("refused", None), WAITS]
     second = await flows.event(keys[0])
-    handler.expect([second], {second.event_id} if is_replayed else ())
+    handler.expect({second.event_id} if is_replayed else ())
     await flows.store(second, handler=handler)
     assert await flows.state(keys[1]) == (state, "released")
 
@@ -208,7 +208,7 @@ async def test_a_batch_of_a_replay_may_only_wait_for_a_lost_key_on_behalf_of_a_r
     following.on("parent", batch=True)(follow)
     events = {key: make_event(handler="parent", key=key) for key in order}
     handler = ReplayHandler(following, Mistakes(), "reader")
-    handler.expect(list(events.values()), {events["replayed"].event_id})
+    handler.expect({events["replayed"].event_id})
     store = UncheckedStore(flows.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=handler)
     deadline = asyncio.get_running_loop().time() + DEADLINE_S
     await store.apply_batch(list(events.values()), deadline, HandlerCalls(handler, deadline))

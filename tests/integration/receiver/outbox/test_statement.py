@@ -16,7 +16,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver import outbox
 from receiver.core.handler.call import Handler
-from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.sql.guard import NotAllowed
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.outbox.request import Options

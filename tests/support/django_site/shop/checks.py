@@ -21,7 +21,7 @@ from orbit.mysql.connection.blocking import connect_with_defaults
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from receiver.core.handler.call import Handler
-from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.sql.guard import NotAllowed
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.django import outbox
@@ -239,9 +239,8 @@ class Handlers(TransactionTestCase):
         failure = failure_of(calls_decorated)
         assert failure.line == f"{__file__}:{calls_decorated.__code__.co_firstlineno + 1}"
         assert "remove it" in failure.reason
+        assert "remove it" in failure_of(decorated).reason
         assert names() == set()
-        apply_sync(decorated, make_event())  # as the handler itself, the decorator's part runs in a thread
-        assert names() == {"decorated"}
 
     def test_on_commit_runs_after_the_commit_on_djangos_own_connection(self):
         seen = []
@@ -320,10 +319,11 @@ class Handlers(TransactionTestCase):
             assert sorted(key for key in calls if key in good) == sorted(good)
             assert names() & set(keys) == good
 
-    def test_calls_that_only_insert_run_side_by_side(self):
+    def test_calls_with_different_names_run_side_by_side(self):
         both = threading.Barrier(2, timeout=30)
 
-        def handler(_, event):
+        def handler(tx, event):
+            tx.lock(event.key)
             make(event.key)
             if event.key != "first":
                 both.wait()

@@ -1,6 +1,6 @@
 """Lists for a driver with positional parameters, such as Django's."""
 
-from receiver.core.handler.values import ExpandedList
+from receiver.core.handler.sql.values import ExpandedList
 from receiver.exactly_once.parameters import expand
 
 

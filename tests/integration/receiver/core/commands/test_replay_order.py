@@ -6,9 +6,8 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from receiver import Receiver, Router
-from receiver.core.handler.habits import Habits
 from receiver.core.inbox import sizing
-from receiver.core.inbox.habit import Habit
+from receiver.core.inbox.calls.profile import CallProfile
 from tests.support.database.admin import named_rows
 from tests.support.platform.reviews import retry
 from tests.support.processes.waiting import eventually
@@ -25,7 +24,7 @@ async def note(tx, event):
 def first_batch_of_eight(monkeypatch):
     """A real replay begins with single results, which could not get out of order."""
     monkeypatch.setattr(sizing, "_UNMEASURED", sizing._Cost(events=4))
-    monkeypatch.setattr(Habits, "of", lambda _self, _case: Habit.SHARES)
+    monkeypatch.setattr(CallProfile, "can_batch", True)
 
 
 @pytest.fixture

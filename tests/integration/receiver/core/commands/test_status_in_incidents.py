@@ -35,8 +35,7 @@ async def test_transactions_that_fail_while_the_probes_pass_are_a_problem(shop, 
         await until(lambda: "database unavailable" in caplog.text)
         await age_subscription(shop)
         assert await problems(shop) == ""
-        await shop.change("lease_until = UTC_TIMESTAMP(6)")
-        await until(lambda: caplog.text.count("database unavailable") == 2)
+        await until(lambda: caplog.text.count("database unavailable") == 3)
     await shop.change(f"created_at = {A_WHILE_AGO}")
     assert NOT_STORED in await problems(shop)
     await age_subscription(shop, "UTC_TIMESTAMP(6)")  # it was just resumed

@@ -37,7 +37,7 @@ def with_identity(change):
         (with_identity(lambda session_id, _: (session_id, "another")), 0),
         (
             lambda monkeypatch: monkeypatch.setattr(
-                "receiver.core.inbox.abandoned._UPTIME", Statement("SELECT '', -1")
+                "receiver.core.inbox.calls.abandoned._UPTIME", Statement("SELECT '', -1")
             ),
             0,
         ),

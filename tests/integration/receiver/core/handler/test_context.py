@@ -6,8 +6,8 @@ import threading
 import pytest
 
 from orbit.runtime import lease_clock
-from receiver.core.handler.origin import ORIGIN
-from receiver.core.handler.unreturned import UNRETURNED_CALLS, UnreturnedCalls
+from receiver.core.context.origin import ORIGIN
+from receiver.core.handler.running.unreturned import UNRETURNED_CALLS, UnreturnedCalls
 from receiver.core.inbox.attempts import attempt_of
 from receiver.core.inbox.entry import Entry
 from tests.support.processes.waiting import DEADLINE_S, until
@@ -30,9 +30,15 @@ async def test_a_call_knows_its_event_and_its_attempt(receiver):
 
 
 async def test_three_calls_that_hang_are_noticed(receiver):
+    await receiver.create_turn()
     UNRETURNED_CALLS.set(calls := UnreturnedCalls())
     go = threading.Event()
-    delivering = asyncio.create_task(deliver(receiver, lambda *_: go.wait(DEADLINE_S), [1, 2, 3]))
+
+    def hang(transaction, event):
+        transaction.lock(event.task_id)
+        go.wait(DEADLINE_S)
+
+    delivering = asyncio.create_task(deliver(receiver, hang, [1, 2, 3]))
     await until(lambda: calls.streak)
     go.set()
     await delivering

@@ -2,7 +2,7 @@
 
 import pytest
 
-from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.context.encryption_scope import note_decrypted
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.quarantine.refusal import RefusedEvent
 from tests.support.receiver.fixtures.notes_table import apply, event_of

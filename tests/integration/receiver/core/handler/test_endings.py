@@ -12,9 +12,10 @@ from sqlalchemy import event
 from structlog.testing import capture_logs
 
 from orbit.mysql.errors import CommitUnconfirmed
-from receiver.core.handler import ending, threads
+from receiver.core.handler import threads
 from receiver.core.handler.call import Handler
 from receiver.core.handler.mistakes import Mistakes
+from receiver.core.handler.running import ending
 from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.manual_examples import engine_of
@@ -106,7 +107,7 @@ async def test_callbacks_wait_until_the_system_allows_a_thread(lane, monkeypatch
 
 @pytest.mark.usefixtures("lane")
 async def test_callbacks_are_logged_if_a_commits_outcome_stays_unknown(receiver, monkeypatch):
-    monkeypatch.setattr("receiver.core.inbox.witness.SETTLE_TIMEOUT_S", 0)
+    monkeypatch.setattr("receiver.core.inbox.calls.witness.SETTLE_TIMEOUT_S", 0)
     dsn = receiver.dsns.admin
     async with MySQLProxy(*dsn.hosts[0]) as proxy:
         armed = proxy.arm(DropCommitOk())
@@ -125,7 +126,7 @@ async def test_a_callback_may_write_through_another_connection(receiver, lane):
 
 
 async def test_a_function_that_has_timed_out_hears_of_the_rollback_when_it_returns(lane, monkeypatch):
-    monkeypatch.setattr("receiver.core.inbox.calls.COMMIT_RESERVE_S", 23)  # leaves 77 s to the handler
+    monkeypatch.setattr("receiver.core.inbox.calls.run.COMMIT_RESERVE_S", 23)  # leaves 77 s to the handler
     begun, go, heard = threading.Event(), threading.Event(), []
 
     def handler(tx, _):

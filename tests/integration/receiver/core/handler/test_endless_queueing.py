@@ -9,7 +9,7 @@ import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.processes.waiting import DEADLINE_S
@@ -48,7 +48,7 @@ async def ignores_errors(tx, _):
 
 async def store_with_short_limit(lane, handler, monkeypatch):
     """A batch's limit only counts the time of its calls, so a busy machine cannot end it earlier."""
-    monkeypatch.setattr("receiver.core.inbox.calls.BATCH_LIMIT_S", LIMIT_S)
+    monkeypatch.setattr("receiver.core.inbox.calls.run.BATCH_LIMIT_S", LIMIT_S)
     await apply(lane, lambda *_: None, 1)  # the first call has to query the server
     store = UncheckedStore(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(handler))
     deadline = asyncio.get_running_loop().time() + BUDGET_S
@@ -57,11 +57,12 @@ async def store_with_short_limit(lane, handler, monkeypatch):
 
 @pytest.mark.parametrize("handler", [queues_statements, queues_nothing, ignores_errors])
 async def test_the_result_fails_at_the_time_limit(lane, handler, monkeypatch):
-    monkeypatch.setattr("receiver.core.inbox.calls.MIN_HANDLER_TIME_S", 0)
+    monkeypatch.setattr("receiver.core.inbox.calls.run.MIN_HANDLER_TIME_S", 0)
     with pytest.raises(HandlerFailed, match="did not end within") as failed:
         await store_with_short_limit(lane, handler, monkeypatch)
     lines, first = inspect.getsourcelines(handler)
-    assert (failed.value.exception, failed.value.line) == ("TimeoutError", f"{__file__}:{first + len(lines) - 1}")
+    assert (failed.value.exception, failed.value.line) == ("TimeoutError", f"{__file__}:{first}")
+    assert f"{__file__}:{first + len(lines) - 1}" in str(failed.value)
 
 
 async def test_the_limit_of_a_batch_costs_no_attempt(lane, monkeypatch):
@@ -72,8 +73,8 @@ async def test_the_limit_of_a_batch_costs_no_attempt(lane, monkeypatch):
 
 @pytest.mark.parametrize("parameters", [{}, [{}] * 100], ids=["single", "lists"])
 async def test_the_memory_limit_holds_for_short_statements(lane, parameters, monkeypatch):
-    monkeypatch.setattr("receiver.core.handler.pipeline.MAX_QUEUED_BYTES", MAX_BYTES)
-    monkeypatch.setattr("receiver.core.handler.pipeline.JOINED_BYTES", 0)
+    monkeypatch.setattr("receiver.core.handler.sql.pipeline.MAX_QUEUED_BYTES", MAX_BYTES)
+    monkeypatch.setattr("receiver.core.handler.sql.pipeline.JOINED_BYTES", 0)
     used = []
 
     async def handler(tx, _):

@@ -68,7 +68,7 @@ async def test_a_statement_that_is_larger_than_a_packet_is_no_outage(receiver, l
 
 
 async def test_a_function_that_ignores_its_time_limit_has_failed(lane, monkeypatch):
-    monkeypatch.setattr("receiver.core.inbox.calls.COMMIT_RESERVE_S", BUDGET_S - 77)
+    monkeypatch.setattr("receiver.core.inbox.calls.run.COMMIT_RESERVE_S", BUDGET_S - 77)
     begun = asyncio.Event()
 
     async def stubborn(*_):

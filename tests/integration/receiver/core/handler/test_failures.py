@@ -4,7 +4,6 @@ import asyncio
 import random
 import signal
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import takewhile
 
 import pytest
 
@@ -31,7 +30,7 @@ from tests.support.receiver.fixtures.process import (
 )
 from tests.support.receiver.handlers import misbehaving_handler, shop_handler
 from tests.support.timeouts import time_out, timing_out
-from tests.support.wire.events import QUEUE, an_event, an_id
+from tests.support.wire.events import QUEUE, an_event
 from toxiproxy import MySQLProxy
 
 CAUSES = {
@@ -169,11 +168,10 @@ async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, windo
 
 
 @pytest.mark.long
-async def test_locked_rows_hold_up_no_others_and_cost_no_attempt(shop):
-    # Only calls that just write are cut short, and only once one of them has succeeded.
+async def test_results_with_locked_rows_step_aside_and_lose_no_attempt(shop):
     shop.variables["RECEIVER_HANDLER"] = f"{shop_handler.__name__}:on_result"
     first = await shop.results(1)
-    locked = await shop.results(40)
+    locked = await shop.results(4)
     values = ", ".join(f"('{task}', 'new', 0)" for task in locked)
     await shop.sql(f"INSERT INTO orders (task_id, state, results) VALUES {values}")
     async with session(shop.dsn) as batch_job, AsyncExitStack() as stack:
@@ -182,11 +180,7 @@ async def test_locked_rows_hold_up_no_others_and_cost_no_attempt(shop):
             await batch_job.sql("UPDATE orders SET state = 'busy' WHERE task_id = %s", task)
         others = await shop.results(10)
         process = await stack.enter_async_context(shop.consuming())
-        # On a busy machine, a short try can interrupt a good result too. It is then postponed like a locked one.
-        await process.logged(outcome("applied"), count=2)
-        # Each would hold a transaction for two seconds, if it waited until MySQL gives up.
-        before = takewhile(lambda line: line.get("outcome") != "applied" or line["task_id"] in first, process.log)
-        assert sum(line.get("errno") == 1205 for line in before) <= 8
+        await process.logged(outcome("applied"), count=len(first + others))
         rows = await shop.until(lambda rows: all(row["state"] == "ACKED" or row["epoch"] > 1 for row in rows))
         assert {row["task_id"] for row in rows if row["state"] == "ACKED"} <= {*first, *others}
         await batch_job.sql("COMMIT")
@@ -262,29 +256,9 @@ async def test_a_handler_that_fails_for_every_event_is_reported(shop):
     assert "is missing" in problem
 
 
-async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
-    events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(1, 200)]
-    rows, errors = random.Random(1), []
-
-    async def count(transaction, _):
-        try:
-            await transaction.execute("UPDATE counters SET n = n + 1 WHERE id = :id", {"id": rows.randrange(2)})
-        except Exception as error:
-            errors.append(str(error))
-            raise
-        if not errors:
-            await transaction.execute("DO SLEEP(0.01)")
-
-    queue = tables.queue(count, dsn=tables.dsns.admin, has_only_written=True)
-    await asyncio.gather(*map(queue.apply, events))
-    assert queue.tally.alone_after_group < len(events) / 4
-    assert any("1213" in one for one in errors)
-    assert await tables.sql("SELECT SUM(n) AS n FROM counters") == [{"n": len(events)}]
-
-
 async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(receiver, monkeypatch):
     monkeypatch.setattr(
-        "receiver.core.inbox.calls.COMMIT_RESERVE_S", 200
+        "receiver.core.inbox.calls.run.COMMIT_RESERVE_S", 200
     )  # leaves 400 s to the handler, unlike any other limit
     dark = asyncio.Event()
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:

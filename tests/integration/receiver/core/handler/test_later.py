@@ -15,9 +15,9 @@ from orbit.mysql.errors import NotCommitted
 from orbit.mysql.times import LaneTimes
 from orbit.mysql.transaction import JOINED_BYTES
 from receiver import testing
-from receiver.core.handler.encryption_scope import note_decrypted
-from receiver.core.handler.guard import NotAllowed
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.context.encryption_scope import note_decrypted
+from receiver.core.handler.sql.guard import NotAllowed
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.quarantine.refusal import RefusedEvent
@@ -65,12 +65,18 @@ def named(names):
     return [{"name": name} for name in names]
 
 
+class _AllTables(set):
+    def __ge__(self, _tables):
+        return True
+
+
 class Writer(KnownWriter):
     """Its tables are known to be transactional, so no call sends the queue to find that out."""
 
-    def __init__(self, handler):
-        super().__init__(handler)
-        self._habits.has_probed = lambda _cases, _tables: True
+    def profile_of(self, event):
+        profile = super().profile_of(event)
+        profile.probed_tables = _AllTables()
+        return profile
 
 
 class Batch:
@@ -155,18 +161,6 @@ async def test_a_zoned_datetime_keeps_its_instant(receiver, lane, kind):
     await apply(lane, kind(handler))
     stored = await receiver.sql("SELECT UNIX_TIMESTAMP(stamp) AS stamp, HOUR(moment) AS hour FROM visits")
     assert stored == [{"stamp": noon.timestamp(), "hour": 12}]
-
-
-async def test_a_moved_wrapper_writes_once(receiver, lane):
-    async def book(session, event):
-        assert await session.get(Note, event.event_id)
-
-    def handler(tx, event):
-        tx.execute_later(add(event.event_id))
-        return book(tx.session, event)
-
-    await apply(lane, handler)
-    assert await notes(receiver) == {FIRST.event_id}
 
 
 @pytest.mark.with_features
@@ -373,8 +367,8 @@ async def test_an_ended_call_cannot_queue(receiver, lane, kind):
 
 
 async def test_each_call_has_the_whole_bound(lane, kind, monkeypatch):
-    monkeypatch.setattr("receiver.core.handler.pipeline.JOINED_BYTES", 10_000)
-    monkeypatch.setattr("receiver.core.handler.pipeline.MAX_QUEUED_BYTES", 50_000)
+    monkeypatch.setattr("receiver.core.handler.sql.pipeline.JOINED_BYTES", 10_000)
+    monkeypatch.setattr("receiver.core.handler.sql.pipeline.MAX_QUEUED_BYTES", 50_000)
 
     async def handler(tx, event):
         with suppress(NotAllowed):
@@ -433,14 +427,15 @@ async def test_a_deadlock_is_not_the_handlers_failure(receiver, locker, kind, ha
 
 @sent_at_the_end_or_by_a_later_call
 async def test_the_time_limit_names_the_waiting_statement(receiver, locker, kind, handler, monkeypatch):
-    monkeypatch.setattr("receiver.core.inbox.calls.COMMIT_RESERVE_S", BUDGET_S - 700)
+    monkeypatch.setattr("receiver.core.inbox.calls.run.COMMIT_RESERVE_S", BUDGET_S - 700)
     lane = receiver.lane(receiver.dsns.admin, times=PATIENT)
     failing = asyncio.create_task(Batch(lane, kind(handler)).failure())
     await receiver.until_waiting(1)
     await turns()  # the first statement's answer has arrived by now, but may not have been read
     await time_out(700)
     failure = await failing
-    assert (failure.exception, failure.line) == ("TimeoutError", line_with("execute_later", touch_own_row))
+    assert failure.exception == "TimeoutError"
+    assert f"was at {line_with('execute_later', touch_own_row)}" in str(failure)
 
 
 # Round trips.

@@ -1,6 +1,7 @@
 """Calls that pass the same name to `transaction.lock` run one after the other."""
 
 import asyncio
+import json
 from contextlib import ExitStack
 
 import pytest
@@ -9,6 +10,7 @@ from receiver import Router, testing
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.unchecked import UncheckedStore
+from receiver.core.records.locks import rows_of
 from tests.support.database.admin import session
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.database import NAME, PATIENT
@@ -97,6 +99,18 @@ async def test_only_the_same_name_waits_until_the_transaction_ends(receiver, tot
     await asyncio.gather(holding, return_exceptions=True)
     await waiting
     assert await total() == 1 + commits
+
+
+async def test_names_that_mysql_takes_for_equal_share_a_lock(receiver):
+    letters = [chr(code) for code in (*range(0x41, 0x180), *range(0x391, 0x3CF), *range(0x410, 0x460))]
+    rows = await receiver.sql(
+        "SELECT JSON_ARRAYAGG(name) AS names FROM JSON_TABLE(%s, '$[*]' COLUMNS (name VARCHAR(9) PATH '$')) AS given"
+        " GROUP BY CONVERT(name USING utf8mb4) COLLATE utf8mb4_0900_ai_ci HAVING COUNT(*) > 1",
+        json.dumps([*filter(str.isalpha, letters), "ss", "ae", "oe", "ij"]),
+    )
+    groups = [json.loads(row["names"]) for row in rows] + [["Ann", "ann  "]]
+    assert len(groups) > 80
+    assert [names for names in groups if not frozenset.intersection(*map(rows_of, names))] == []
 
 
 async def test_a_name_has_the_same_row_in_every_release(receiver):

@@ -6,7 +6,7 @@ import pytest
 
 from receiver import Router
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, apply, event_of, lane  # noqa: F401 - a fixture

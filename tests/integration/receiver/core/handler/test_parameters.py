@@ -5,7 +5,7 @@ import asyncio
 import pytest
 import sqlalchemy as sa
 
-from receiver.core.handler.statements import execute_statement, queue_statement
+from receiver.core.handler.sql.statements import execute_statement, queue_statement
 from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import apply, notes

@@ -1,6 +1,7 @@
 """A plain function runs in a thread, on the same guarded transaction."""
 
 import asyncio
+import gc
 import threading
 from contextlib import suppress
 from dataclasses import replace
@@ -13,8 +14,8 @@ from sqlalchemy.orm import Session
 from orbit.mysql.dsn import SSLMode, SSLOptions
 from receiver import Router, testing
 from receiver.core.handler import threads
-from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.mistakes import Mistakes
+from receiver.core.handler.sql.guard import NotAllowed
 from receiver.core.inbox.outcome import HandlerFailed
 from tests.compat.programs import shapes
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
@@ -60,10 +61,12 @@ async def test_the_guard_is_the_same(receiver, lane):
     assert (await receiver.inbox(), await notes(receiver)) == ([], set())
 
 
-async def test_other_events_are_stored_while_it_blocks(receiver):
+async def test_events_with_other_names_are_stored_while_it_blocks(receiver):
+    await receiver.create_turn()
     go = threading.Event()
 
     def handler(tx, event):
+        tx.lock(event.key)
         if event.key == "slow":
             assert go.wait(DEADLINE_S)
         tx.execute(add(event.key))
@@ -102,7 +105,7 @@ async def test_when_its_time_is_over_its_connection_is_taken(receiver, where, tl
     limit.cancel()
     with pytest.raises(HandlerFailed, match="TimeoutError") as failed:
         await applying
-    assert failed.value.line == f"{__file__}:{handler.__code__.co_firstlineno + 4}"
+    assert f"was at {__file__}:{handler.__code__.co_firstlineno + 4}" in str(failed.value)
     go.set()
     await until(lambda: refusals)
     await apply(lane, lambda tx, _: tx.execute(add("early")))  # the row is not locked
@@ -168,6 +171,19 @@ async def test_every_shape_of_function_writes_its_row_once(receiver, around):
         assert [row["event_id"] for row in rows[3 * number - 3 :]] == [one.event_id for one in events], shape
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+async def test_a_shape_that_cannot_run_its_async_code_is_refused_with_advice(receiver, lane):
+    await receiver.sql(shapes.TABLE)
+    for shape, handler in shapes.REFUSED.items():
+        with pytest.raises(HandlerFailed) as failed:
+            await apply(lane, handler)
+        # That one only fails because `gather` cannot hash the rows.
+        assert "`async def`" in str(failed.value) or shape == "gather of fetch", shape
+    del failed
+    gc.collect()  # the coroutines that they have left must not warn in another test
+    assert (await receiver.inbox(), await receiver.sql("SELECT * FROM shapes")) == ([], [])
+
+
 def unused_name(tx):
     names = iter("abc")
     name = next(names)
@@ -193,16 +209,16 @@ async def test_what_one_call_returns_does_not_decide_where_the_next_runs(receive
     def handler(tx, event):
         if event.key == "returns":
             return tx.execute(add(event.event_id))
-        if event.key == "gathers":
-            return asyncio.gather(tx.execute(add(event.event_id)))
+        if event.key == "awaits":
+            return shapes.awaits(tx, event)
         shapes.blocks(tx, event)
         return None
 
     await receiver.sql(shapes.TABLE)
     queue = receiver.queue(handler, dsn=receiver.dsns.admin, budget_s=BUDGET_S)
-    for number, key in enumerate(["returns", "blocks", "gathers", "blocks"], 1):
+    for number, key in enumerate(["returns", "blocks", "awaits", "blocks"], 1):
         await queue.apply(event_of(number, key=key))
-    assert (len(await notes(receiver)), len(await receiver.sql("SELECT 1 FROM shapes"))) == (2, 2)
+    assert (len(await notes(receiver)), len(await receiver.sql("SELECT 1 FROM shapes"))) == (1, 3)
 
 
 async def test_a_call_that_fails_for_another_reason_is_not_repeated(lane):
@@ -215,26 +231,6 @@ async def test_a_call_that_fails_for_another_reason_is_not_repeated(lane):
     with pytest.raises(HandlerFailed, match="TypeError"):
         await apply(lane, handler)
     assert len(calls) == 1
-
-
-async def test_a_plain_function_that_is_repeated_on_the_loop_fails_instead_of_asking_for_ever(receiver, lane):
-    def handler(tx, _):
-        tx.execute(add(unused_name(tx)))
-        asyncio.get_running_loop()
-
-    with pytest.raises(HandlerFailed, match=r"fetch\(\) was called without await"):
-        await apply(lane, handler)
-    assert await notes(receiver) == set()
-
-
-async def test_a_function_that_is_new_in_each_call_is_not_repeated_for_ever(receiver, lane):
-    async def handler(tx, event):
-        await tx.execute(add("first"))
-        await routed(lambda *_: asyncio.get_running_loop())(tx, event)
-
-    with pytest.raises(HandlerFailed, match="RuntimeError"):
-        await apply(lane, handler)
-    assert await notes(receiver) == set()
 
 
 @pytest.mark.with_features

@@ -16,8 +16,8 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from receiver.core.handler.guard import NotAllowed, StatementGuard
-from receiver.core.handler.pipeline import Outgoing, pipeline_of
+from receiver.core.handler.sql.guard import NotAllowed, StatementGuard
+from receiver.core.handler.sql.pipeline import Outgoing, pipeline_of
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.setup.startup import find_settings_left_out
 from tests.support.receiver.fixtures.notes_table import add, apply, notes

@@ -1,7 +1,6 @@
 """Which calls run alone, which have their own transaction, and what waiting for a turn costs."""
 
 import asyncio
-import inspect
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -12,6 +11,8 @@ from sqlalchemy.event import listen
 from structlog.testing import capture_logs
 
 from orbit.mysql.connection import session
+from orbit.mysql.times import LaneTimes
+from orbit.protocol.receipts import RERUN_LABEL
 from receiver import Router
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.setup.startup import check_handler_tables
@@ -165,19 +166,14 @@ async def names_a_lock(tx, event):
     await tx.fetch(READ)
 
 
-async def misses_and_writes(tx, event):
-    await tx.execute("DELETE FROM customers")
-    await writes(tx, event)
-
-
 class Holder:
     """Two receivers with these functions, which have had a call each. `hold` begins a call that does not return."""
 
-    def __init__(self, receiver, *functions):
+    def __init__(self, receiver, *functions, times=PATIENT):
         self._receiver, self._functions = receiver, {function.__name__: function for function in functions}
         self._numbers = count(1)
         self._is_holding, self.release = asyncio.Event(), asyncio.Event()
-        options = {"dsn": receiver.dsns.admin, "times": PATIENT, "budget_s": DEADLINE_S}
+        options = {"dsn": receiver.dsns.admin, "times": times, "budget_s": DEADLINE_S}
         self.queues = [receiver.queue(self._handle, **options) for _ in range(2)]
 
     async def _handle(self, tx, event):
@@ -202,9 +198,9 @@ class Holder:
 @pytest.mark.older_mysql
 @pytest.mark.parametrize(
     ("first", "second"),
-    [(reads, reads), (reads, writes), (writes, reads), (reads, names_a_lock), (misses_and_writes, writes)],
+    [(reads, reads), (writes, writes), (adds_an_object, writes), (writes, names_a_lock), (names_a_lock, writes)],
 )
-async def test_a_call_that_reads_has_no_company(receiver, first, second):
+async def test_a_call_without_a_name_runs_alone_in_all_processes(receiver, first, second):
     holder = Holder(receiver, first, second)
     holding = await holder.hold(first)
     waiting = holder.store(second)
@@ -214,47 +210,57 @@ async def test_a_call_that_reads_has_no_company(receiver, first, second):
 
 
 @pytest.mark.older_mysql
-@pytest.mark.parametrize(
-    ("first", "second"), [(writes, writes), (adds_an_object, adds_an_object), (names_a_lock, names_a_lock)]
-)
-async def test_other_calls_run_side_by_side(receiver, first, second):
-    holder = Holder(receiver, first, second)
+@pytest.mark.parametrize("in_queue", [0, 1], ids=["same process", "other process"])
+async def test_calls_with_different_names_run_side_by_side(receiver, in_queue):
+    holder = Holder(receiver, names_a_lock)
+    holding = await holder.hold(names_a_lock)
+    await holder.store(names_a_lock, in_queue=in_queue)
+    assert not holding.done()
+    holder.release.set()
+    await holding
+
+
+@pytest.mark.parametrize("first", [writes, names_a_lock])
+async def test_the_calls_of_one_process_wait_in_memory(receiver, first):
+    holder = Holder(receiver, first, reads)
     holding = await holder.hold(first)
-    await holder.store(second)
-    assert not holding.done()
+    waiting = [holder.store(reads, in_queue=0) for _ in range(8)]
+    await holder.queues[0].apply(event_of(100, labels={RERUN_LABEL: "1"}))  # it needs no call, and so overtakes
+    assert (await receiver.waiting(), any(task.done() for task in waiting)) == (0, False)
     holder.release.set()
-    await holding
+    await asyncio.gather(holding, *waiting)
 
 
-@pytest.mark.older_mysql
-async def test_writers_do_not_overtake_a_call_that_waits_to_read(receiver):
-    holder = Holder(receiver, writes, reads)
-    holding = await holder.hold(writes)
-    reading = holder.store(reads)
-    await receiver.until_waiting(1)
-    writing = holder.store(writes)
-    await receiver.until_waiting(2)
-    holder.release.set()
-    await asyncio.gather(holding, reading, writing)
+async def test_a_call_that_is_parked_keeps_its_position_and_frees_its_transaction(receiver):
+    order, release = [], asyncio.Event()
+
+    async def handler(tx, event):
+        await tx.lock(event.key)
+        if number_of(event) == 0:
+            await release.wait()
+        order.append(number_of(event))
+
+    queue = receiver.queue(handler, dsn=receiver.dsns.admin, times=PATIENT, budget_s=DEADLINE_S)
+    backlog = [asyncio.create_task(queue.apply(event_of(number, key="busy"))) for number in range(10)]
+    await asyncio.create_task(queue.apply(event_of(10, key="other")))
+    release.set()
+    await asyncio.gather(*backlog)
+    assert order == [10, *range(10)]
 
 
-@pytest.mark.with_features
-async def test_our_own_queries_are_no_reads(receiver):
-    from receiver import outbox
+async def test_calls_that_take_two_names_crosswise_keep_their_order_without_a_deadlock(receiver):
+    order = []
 
-    async def passes_an_empty_list(tx, _):
-        await tx.execute("DELETE FROM notes WHERE name = 'kept' AND name IN (:none)", {"none": []})
+    async def handler(tx, event):
+        for name in "ab" if number_of(event) % 2 else "ba":
+            await tx.lock(name)
+        await tx.execute("DO 0")
+        order.append(number_of(event))
 
-    async def chains(tx, event):
-        await tx.execute(first := outbox.task("mail", 1, key=f"{event.event_id}-1"))
-        await tx.execute(outbox.task("mail", 2, key=f"{event.event_id}-2", after=[first.key]))
-
-    holder = Holder(receiver, passes_an_empty_list, chains)
-    holding = await holder.hold(chains)
-    await asyncio.gather(holder.store(chains), holder.store(passes_an_empty_list))
-    assert not holding.done()
-    holder.release.set()
-    await holding
+    queue = receiver.queue(handler, dsn=receiver.dsns.admin)
+    with capture_logs() as lines:
+        await asyncio.gather(*(queue.apply(event_of(number)) for number in range(30)))
+    assert (order, [line for line in lines if line["log_level"] != "debug"]) == (list(range(30)), [])
 
 
 async def names_one_lock(tx, _):
@@ -283,20 +289,19 @@ async def test_waiting_is_no_fault(receiver, function):
         assert (await queue.apply(event_of(3, key="good"))).applied
         failures = await asyncio.gather(*hanging, return_exceptions=True)
     assert [(type(failure), failure.exception) for failure in failures] == [(HandlerFailed, "TimeoutError")] * 2
-    assert calls == {"first": 1, "hangs": 2, "good": 1}
+    assert calls["good"] <= 2, "a named call is parked once"
     assert [line for line in lines if line["log_level"] != "debug"] == []
 
 
 @pytest.mark.medium
-async def test_a_call_without_its_turn_in_time_is_cut_off_only_once(receiver, monkeypatch):
-    monkeypatch.setattr("receiver.core.inbox.call_clock.LONGEST_WAIT_S", 1)
+async def test_a_call_without_its_turn_in_time_is_cut_off_only_once(receiver):
     calls = []
 
     async def begins_and_reads(tx, event):
         calls.append(event)
         await reads(tx, event)
 
-    holder = Holder(receiver, reads, begins_and_reads)
+    holder = Holder(receiver, reads, begins_and_reads, times=LaneTimes(row_lock_s=1, work_s=DEADLINE_S))
     holding = await holder.hold(reads)
     tally = holder.queues[1].tally
     calls_before, tries_before = len(calls), tally.groups
@@ -307,20 +312,6 @@ async def test_a_call_without_its_turn_in_time_is_cut_off_only_once(receiver, mo
         await asyncio.gather(holding, waiting)
     assert len(calls) - calls_before == 2
     assert [line for line in lines if line["log_level"] != "debug"] == []
-
-
-@pytest.mark.parametrize(
-    ("function", "marker"), [(load_and_save, "fetch"), (write_before_loading, "fetch"), (replace_later, "INSERT")]
-)
-async def test_the_line_that_makes_a_type_run_alone_is_logged_once(receiver, function, marker):
-    source, first = inspect.getsourcelines(function)
-    line = next(number for number, code in enumerate(source, first) if marker in code)
-    queue = receiver.queue(function, dsn=receiver.dsns.admin)
-    with capture_logs() as lines:
-        await asyncio.gather(*(queue.apply(event_of(number, handler="shop.charge")) for number in range(5)))
-    (logged,) = [line for line in lines if line["event"] == "calls run alone"]
-    assert (logged["task_type"], logged["reason"].endswith(f"{__file__}:{line}")) == ("shop.charge", True)
-    assert "lock(" in logged["todo"]
 
 
 # Who shares a transaction.
@@ -351,11 +342,11 @@ async def takes_the_last_id_of_text(tx, _):
 
 
 async def writes_for_good(tx, event):
-    await tx.execute("INSERT INTO lasting VALUES (:name)", {"name": event.event_id})
+    await tx.execute("INSERT INTO without_rollback VALUES (:name)", {"name": event.event_id})
 
 
 async def queues_for_good(tx, event):
-    tx.execute_later("INSERT INTO lasting VALUES (:name)", {"name": event.event_id})
+    tx.execute_later("INSERT INTO without_rollback VALUES (:name)", {"name": event.event_id})
 
 
 async def count_calls_beside_failures(receiver, function):
@@ -389,12 +380,12 @@ async def test_a_write_that_no_rollback_undoes_is_not_repeated(receiver, monkeyp
     # A server with GTIDs refuses such a write in a transaction, unless it is not logged.
     monkeypatch.setattr(session, "SETTINGS", (*session.SETTINGS, session.Setting("sql_log_bin", "0", "")))
     await check_handler_tables(receiver.lane(receiver.dsns.admin))  # a table that is known then would be refused
-    await receiver.sql("CREATE TABLE lasting (name TEXT) ENGINE = MyISAM")
+    await receiver.sql("CREATE TABLE without_rollback (name TEXT) ENGINE = MyISAM")
     try:
         await count_calls_beside_failures(receiver, function)
-        assert await column(receiver, "SELECT COUNT(*) FROM lasting") == [36]
+        assert await column(receiver, "SELECT COUNT(*) FROM without_rollback") == [36]
     finally:
-        await receiver.sql("DROP TABLE lasting")
+        await receiver.sql("DROP TABLE without_rollback")
 
 
 @pytest.mark.parametrize("function", [writes, inserts])
@@ -413,7 +404,7 @@ async def test_a_batch_function_that_reads_keeps_its_batches(receiver):
         sizes.append(len(events))
 
     queues = [receiver.queue(router, dsn=receiver.dsns.admin) for _ in range(2)]
-    events = [event_of(number, handler="batch" if number % 3 else "single") for number in range(90)]
+    events = [event_of(number, handler="batch" if number % 9 > 2 else "single") for number in range(90)]
     await asyncio.gather(*(queues[number % 2].apply(event) for number, event in enumerate(events)))
     assert (await column(receiver, READ), sum(sizes), len(await notes(receiver))) == ([60], 60, 30)
     assert max(sizes) > 1

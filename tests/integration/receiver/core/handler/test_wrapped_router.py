@@ -1,9 +1,6 @@
 """A handler of the user's own that calls a router, or returns a coroutine."""
 
-import asyncio
-import threading
 from contextvars import ContextVar
-from functools import wraps
 
 import pytest
 
@@ -74,33 +71,3 @@ async def test_a_returned_coroutine_sees_the_variables_of_its_wrapper(receiver, 
 
     await apply(lane, wrapper)
     assert await notes(receiver) == {"acme"}
-
-
-async def test_a_wrapper_that_is_moved_to_the_loop_starts_without_its_variables(receiver, lane):
-    async def write(tx):
-        ((seen,),) = await tx.fetch("SELECT COALESCE(@first_try, 'clean')")
-        await tx.execute(add(str(seen)))
-
-    def wrapper(tx, _):
-        if threading.current_thread() is not threading.main_thread():
-            tx.execute("SET @first_try = 1")
-        asyncio.get_running_loop()
-        return write(tx)
-
-    await apply(lane, wrapper)
-    assert await notes(receiver) == {"clean"}
-
-
-async def test_a_wrapper_that_fails_in_both_places_is_called_twice(lane):
-    async def inner(_transaction, _event):
-        pass
-
-    @wraps(inner)
-    def wrapper(*_):
-        calls.append(threading.current_thread() is threading.main_thread())
-        raise LookupError
-
-    calls = []
-    with pytest.raises(HandlerFailed, match="LookupError"):
-        await apply(lane, wrapper)
-    assert calls == [True, False]

@@ -1,4 +1,4 @@
-"""A plain function that wraps async code is repeated on the event loop, and any other is not."""
+"""A plain function that cannot run the async code that it wraps is refused with advice, and called only once."""
 
 import asyncio
 
@@ -9,16 +9,6 @@ from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 
 pytestmark = pytest.mark.usefixtures("lane")
-
-
-async def test_the_failure_of_a_wrapped_function_is_its_own(lane):
-    async def book(session):
-        await session.stream(select(Note))
-        raise LookupError
-
-    with pytest.raises(HandlerFailed, match="LookupError") as failed:
-        await apply(lane, lambda tx, _: book(tx.session))
-    assert failed.value.line == f"{__file__}:{book.__code__.co_firstlineno + 2}"
 
 
 @pytest.mark.parametrize(
@@ -38,29 +28,35 @@ async def test_a_blocking_function_keeps_the_failure_of_the_coroutine_that_it_re
     assert (failed.value.line, await notes(receiver)) == (f"{__file__}:{notify.__code__.co_firstlineno + 1}", set())
 
 
-def raises_the_words_of_asyncio(_):
-    raise RuntimeError("no running event loop")
-
-
 async def fails():
     raise RuntimeError
 
 
+async def book(session):
+    session.add(Note(name="booked"))
+    await session.execute(select(Note))
+
+
 @pytest.mark.parametrize(
-    "mistake",
-    [raises_the_words_of_asyncio, lambda tx: tx.session.qurey, lambda _: asyncio.run(fails()), lambda _: fails()],
-    ids=["the words of asyncio", "a typo", "in a loop of its own", "in a coroutine that got nothing blocking"],
+    ("mistake", "gets_advice"),
+    [
+        pytest.param(lambda tx: book(tx.session), True, id="passes the blocking session"),
+        pytest.param(lambda _: asyncio.get_running_loop(), True, id="needs the loop"),
+        pytest.param(lambda tx: tx.session.qurey, False, id="a typo"),
+        pytest.param(lambda _: asyncio.run(fails()), False, id="fails in a loop of its own"),
+        pytest.param(lambda _: fails(), False, id="fails in a coroutine that got nothing blocking"),
+    ],
 )
-async def test_a_failure_that_the_loop_would_not_mend_is_not_repeated(lane, mistake):
+async def test_a_wrapper_that_fails_is_not_repeated(receiver, lane, mistake, gets_advice):
     calls = []
 
     def handler(tx, event):
         calls.append(event)
         return mistake(tx)
 
-    with pytest.raises(HandlerFailed):
+    with pytest.raises(HandlerFailed) as failed:
         await apply(lane, handler)
-    assert len(calls) == 1
+    assert (len(calls), "`async def`" in str(failed.value), await notes(receiver)) == (1, gets_advice, set())
 
 
 async def test_a_plain_function_may_ask_whether_its_session_is_async(receiver, lane):

@@ -1,4 +1,4 @@
-"""The Store on a real MySQL: one event, one effect, in whatever order and company events come."""
+"""The Store on a real MySQL: one event, one effect, in whatever order and batches events come."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.inbox.unchecked import UncheckedStore
 from tests.support.processes.waiting import eventually

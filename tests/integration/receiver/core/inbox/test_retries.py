@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.inbox.unchecked import UncheckedStore

@@ -67,6 +67,6 @@ async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api
                 await eventually(receiver.inbox, lambda rows: len(rows) == len(tasks))
         connection, number = transactions[-1]
         trace = proxy.transactions(connection)[number]
-    # The statements are two INSERTs, two for the family's row, the notes, the key's row in the outbox, SET, three for
-    # the turn, the handler's own, SET, and the fence.
-    assert (trace.round_trips, trace.statements, trace.ended) == (1 + 3, 13, "COMMIT")
+    # The statements are the session's mark, two INSERTs, two for the family's row, the notes, the key's row in the
+    # outbox, SET, the turn, the handler's own, SET, and the fence.
+    assert (trace.round_trips, trace.statements, trace.ended) == (1 + 3, 12, "COMMIT")

@@ -33,7 +33,7 @@ def results(numbers):
 
 @pytest.mark.parametrize(("batch_size", "errno", "expected"), [(None, 1213, [100, 100]), (1, None, [99, 101])])
 async def test_only_a_batch_deadlocks_with_a_transfer(receiver, monkeypatch, batch_size, errno, expected):
-    monkeypatch.setattr("receiver.core.inbox.calls.BATCH_LIMIT_S", DEADLINE_S)
+    monkeypatch.setattr("receiver.core.inbox.calls.run.BATCH_LIMIT_S", DEADLINE_S)
     first, second = results([1, 2])
     holds_wallet_2, transfer_waits = asyncio.Event(), asyncio.Event()
 
@@ -72,7 +72,8 @@ async def test_a_handler_that_deadlocks_by_itself_finishes(receiver, receivers):
     calls, errors = count(), []
     locked = {1: asyncio.Event(), 2: asyncio.Event()}
 
-    async def credit_both(transaction, _):
+    async def credit_both(transaction, event):
+        await transaction.lock(event.task_id)  # this name does not cover the wallets
         first, second = (1, 2) if next(calls) % 2 else (2, 1)
         try:
             await transaction.execute(CREDIT, {"id": first})
@@ -83,7 +84,7 @@ async def test_a_handler_that_deadlocks_by_itself_finishes(receiver, receivers):
             errors.append(str(error))
             raise
 
-    queues = [receiver.queue(credit_both, has_only_written=True) for _ in range(receivers)]
+    queues = [receiver.queue(credit_both) for _ in range(receivers)]
     events = results(range(1, 41))
     await asyncio.gather(*(queues[number % receivers].apply(event) for number, event in enumerate(events)))
     assert any("1213" in error for error in errors)

@@ -61,7 +61,7 @@ async def test_a_function_that_reads_has_a_transaction_for_each_task(history, ev
 async def test_a_run_waits_for_the_turn_of_a_receivers_call(history, events):
     async with session(history.receiver.dsns.admin) as call:
         await call.sql("BEGIN")
-        await call.sql(locks.lock_turn(history.scope["consumer_name"], locks.TurnMode.SHARED, is_oceanbase=False))
+        await call.sql(locks.lock_turn(history.scope["consumer_name"], shared=True))
         running = asyncio.create_task(reprocess(history, reads=True))
         await history.receiver.until_waiting(1)
         await call.sql("COMMIT")

@@ -6,17 +6,18 @@ import copy
 import pytest
 from structlog.testing import capture_logs
 
+from orbit.mysql.errors import Kind, Stage
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER, TASK_LABEL
 from orbit.sdk import Delivery, InvalidDelivery, RetryLater
 from receiver.core.consume.reporting import FailureReporter
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.decision import Release
+from receiver.core.inbox.decision import Release, TypeHangs
 from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.health import Health
 from receiver.core.inbox.outcome import Discarded, EventConflict, HandlerFailed, NoRoute, Outcome
 from receiver.core.observe.tally import Tally
 from tests.support.processes.waiting import until
-from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, FULL, LOCKED, LOST, TOO_LONG
+from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, LOCKED, LOST, TOO_LONG
 from tests.support.wire.events import an_event, an_id
 from tests.unit.receiver.core.consume.test_deliveries import FIRST, Rig
 
@@ -119,13 +120,13 @@ async def test_the_spans_of_a_cancelled_delivery_end(spans):
     assert [span["attributes"]["error.type"] for span in spans.ended()] == ["CancelledError"] * 2
 
 
-def test_a_slow_call_is_named_as_the_reason():
-    slow = Release(Outcome.UNAVAILABLE, FULL, uses_attempt=False, delay_s=1)
+def test_an_event_that_steps_aside_because_its_type_hangs_is_logged_as_a_warning():
+    hangs = Release(Outcome.UNAVAILABLE, TypeHangs(None, Kind.RETRY, Stage.OPENING), uses_attempt=False, delay_s=1)
     delivery = Delivery(delivery_id="d", event=an_event(), attempt=1, attempt_budget=10, deadline=0)
     with capture_logs() as lines:
         reporter = FailureReporter(Health(), Tally(), print)
-        reporter.report_failures([delivery], [Entry(event=delivery.event, deadline=0)], slow, none_applied=True)
-    assert "unusually slow" in lines[0]["reason"]
+        reporter.report_failures([delivery], [Entry(event=delivery.event, deadline=0)], hangs, none_applied=True)
+    assert [(line["event"], line["log_level"]) for line in lines] == [("event postponed", "warning")]
 
 
 async def test_each_further_try_and_the_outage_are_logged():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from receiver.core.handler.guard import NotAllowed, StatementGuard, is_write
+from receiver.core.handler.sql.guard import NotAllowed, StatementGuard, is_write
 
 
 def check(guard, sql, inside=()):

@@ -4,8 +4,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from receiver.core.handler.guard import StatementGuard
-from receiver.core.handler.timestamps import MarkedStatement, add_marker
+from receiver.core.handler.sql.guard import StatementGuard
+from receiver.core.handler.sql.timestamps import MarkedStatement, add_marker
 
 TABLES = {
     "orders": {"id": "int", "paid_at": "datetime", "shipped_at": "timestamp", "note": "varchar"},

@@ -1,6 +1,6 @@
 """When calls that do not return show that the whole handler hangs."""
 
-from receiver.core.handler.unreturned import UnreturnedCalls
+from receiver.core.handler.running.unreturned import UnreturnedCalls
 
 
 def after_calls(*task_ids, attempt=1):

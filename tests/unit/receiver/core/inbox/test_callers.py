@@ -41,7 +41,7 @@ async def test_an_event_whose_caller_has_left_is_not_stored():
 
 
 async def test_in_order_no_event_overtakes_one_that_is_tried_again():
-    async with InboxQueue(script := Scripted(LOCKED, FIRST, FIRST), batch_size=1, in_order=True) as queue:
+    async with InboxQueue(script := Scripted(LOCKED, FIRST, FIRST), batch_size=1, sequential=True) as queue:
         await put(queue, 1, 2)
     assert script.groups == [[an_id(1)], [an_id(1)], [an_id(2)]]
 

@@ -97,8 +97,16 @@ def test_only_the_failure_of_the_database_counts_for_a_whole_group(result, decis
     assert after(result) == decision
 
 
-def test_a_short_try_that_is_interrupted_counts_as_a_lock():
-    assert after(INTERRUPTED, short_try=True, epoch=1) == Release(UNAVAILABLE, INTERRUPTED, False, 1)
+def test_an_event_in_the_line_only_steps_aside_if_its_own_call_is_blocked():
+    in_line = {"is_in_line": True, "low_priority": False}
+    assert after(TryResult(LOCKED, reached_handler=True), **in_line) == Release(UNAVAILABLE, LOCKED, False, 1)
+    assert after(LOCKED, **in_line) == TryAgain(0.025, 1)
+
+
+def test_a_fault_of_the_database_costs_an_event_with_a_renewed_lease_no_attempt_and_no_delay():
+    renewed = {"is_in_line": True, "is_renewed": True, "low_priority": False}
+    assert after(DENIED, **renewed) == Pause(UNAVAILABLE, DENIED, False)
+    assert after(DOUBT, TIMEOUT, **renewed) == Release(UNCONFIRMED, TIMEOUT, False, 0)
 
 
 def test_a_locked_event_stays_if_it_has_no_lease_or_would_be_overtaken():

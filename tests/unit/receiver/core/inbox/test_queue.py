@@ -8,7 +8,7 @@ import pytest
 from orbit.mysql.errors import Kind, Stage, unconfirmed_behind
 from orbit.runtime import lease_clock
 from receiver.core.handler.call import Handler
-from receiver.core.inbox.blameless import NO_TURN, Blameless
+from receiver.core.inbox.calls.rescheduled import NO_TURN, Rescheduled
 from receiver.core.inbox.decision import Acknowledge, QueueTimeout
 from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.outcome import Applied, Discarded, EventConflict, Outcome, Undecided
@@ -76,7 +76,7 @@ async def test_an_event_with_a_timeout_loses_none_of_it_behind_slow_ones(monkeyp
 
     script.apply_batch = slowly
     entries = [Entry(event=entry(number).event, deadline=math.inf, timeout_s=60) for number in (1, 2)]
-    async with InboxQueue(script, batch_size=1, budget_s=60, in_order=True) as queue:
+    async with InboxQueue(script, batch_size=1, budget_s=60, sequential=True) as queue:
         assert await decisions(queue, *entries) == [Acknowledge(FIRST)] * 2
     assert min(script.budgets) > 50
 
@@ -86,11 +86,11 @@ async def test_an_event_with_a_timeout_does_not_wait_for_its_turn_for_ever(monke
 
     async def no_turn(*_):
         suspend(monkeypatch, 40)
-        raise Blameless(None, Kind.RETRY, Stage.WORKING, NO_TURN)
+        raise Rescheduled(None, Kind.RETRY, Stage.WORKING, NO_TURN)
 
     script.apply_batch = no_turn
     entries = [Entry(event=entry(number).event, deadline=math.inf, timeout_s=60) for number in (1, 2)]
-    async with InboxQueue(script, budget_s=60, in_order=True) as queue:
+    async with InboxQueue(script, budget_s=60, sequential=True) as queue:
         assert [type(decision.error) for decision in await decisions(queue, *entries)] == [QueueTimeout] * 2
 
 

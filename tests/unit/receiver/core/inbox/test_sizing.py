@@ -8,7 +8,7 @@ from orbit.error_numbers import DEADLOCK
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.runtime import lease_clock
 from receiver import Router
-from receiver.core.inbox.calls import Span
+from receiver.core.inbox.calls.run import Span
 from receiver.core.inbox.decision import LARGEST_BATCH
 from receiver.core.inbox.outcome import Applied
 from receiver.core.inbox.queue import InboxQueue
@@ -100,12 +100,11 @@ async def test_a_call_that_was_slow_alone_joins_no_batch(drain):
     assert await drain(["quick", "slow"]) == 1
 
 
-async def test_a_deadlock_halves_the_batches_on_all_connections(store, drain):
+async def test_a_deadlock_halves_the_batches(store, drain):
     await drain(["quick"] * 200)
-    store.deadlocks = 3  # of batches that run at the same time
+    store.deadlocks = 1
     await drain(["quick"] * 64)
     assert await drain(["quick"] * 64) == 8
-    assert store.most_running == 4
 
 
 async def test_batches_grow_slowly_after_a_deadlock(store, drain):

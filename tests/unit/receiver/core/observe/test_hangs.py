@@ -8,7 +8,7 @@ import pytest
 
 from orbit.runtime.process.loop import cancelled_at_exit
 from orbit.runtime.progress import MAX_TICKS, TICK_S, idle, watched
-from receiver.core.handler.unreturned import UNRETURNED_CALLS
+from receiver.core.handler.running.unreturned import UNRETURNED_CALLS
 from receiver.core.observe.hangs import HangWatch
 from tests.support.timeouts import time_out, turns
 

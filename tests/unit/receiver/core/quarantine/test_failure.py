@@ -3,8 +3,8 @@
 import pytest
 
 from orbit.sdk.usercode.exceptions import MESSAGE_MAX, TRACEBACK_MAX
-from receiver.core.handler.hand_backs import CELERY_ENCRYPTED
 from receiver.core.quarantine.failure import describe_failure, stack_text
+from receiver.core.records.hand_backs import CELERY_ENCRYPTED
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 from tests.support.wire.hand_backs import hand_back

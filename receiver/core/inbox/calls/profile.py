@@ -1,0 +1,34 @@
+"""What the earlier calls for a type of task have done. No I/O.
+
+A profile saves repetitions: each call is still checked by what it does itself.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+
+@dataclass(slots=True)
+class CallProfile:
+    has_succeeded: bool = False
+    needs_own_transaction: bool = False
+    """A call has done more than send writes."""
+    is_unnamed: bool = False
+    """The latest call that has sent a statement had named no lock first."""
+    has_got_lock: bool = False
+    has_several_names: bool = False
+    """A call has named a second lock."""
+    needs_turn_first: bool = False
+    """A call has used another connection at a point where it could not wait for its turn."""
+    probed_tables: set[str] = field(default_factory=set)
+    """The tables for which MySQL has told whether a rollback undoes the calls' writes."""
+
+    @property
+    def has_one_name(self) -> bool:
+        """Whether later calls can begin as soon as a call has named a lock, even if it still waits for that."""
+        return self.has_got_lock and not self.has_several_names
+
+    @property
+    def can_batch(self) -> bool:
+        """Whether the calls just send writes, so that they can share a transaction, and be repeated with it."""
+        return self.has_succeeded and not self.needs_own_transaction
