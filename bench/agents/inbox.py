@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.mysql.statement import Statement
-    from receiver.core.inbox.calls import Dispatcher
+    from receiver.core.inbox.calls.run import Dispatcher
 
 NAME: Final = "bench"
 LANES: Final = 4

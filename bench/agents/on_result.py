@@ -13,6 +13,12 @@ async def on_result(transaction: Transaction, event: Event) -> None:
     await transaction.execute("INSERT INTO orders (task_id, state) VALUES (:task_id, :state)", row)
 
 
+async def with_name(transaction: Transaction, event: Event) -> None:
+    """The same under a lock, whose name no other call has."""
+    await transaction.lock(event.task_id)
+    await on_result(transaction, event)
+
+
 @batches.on("*", batch=True)
 async def on_results(transaction: Transaction, events: list[Event]) -> None:
     """Record the results with one statement."""

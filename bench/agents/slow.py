@@ -1,4 +1,4 @@
-"""Async handlers that mostly wait."""
+"""An async handler that mostly waits."""
 
 from bench.harness.calls import RECORD, slow_call
 from orbit.protocol.events.event import Event
@@ -6,11 +6,6 @@ from receiver import Transaction
 
 
 async def on_result(transaction: Transaction, event: Event) -> None:
-    """Sleep, and insert one row."""
-    await transaction.execute(RECORD, await slow_call(event.task_id))
-
-
-async def with_name(transaction: Transaction, event: Event) -> None:
-    """The same under a lock, whose name no other call has."""
+    """Take a lock whose name no other call has, sleep, and insert one row."""
     await transaction.lock(event.task_id)
-    await on_result(transaction, event)
+    await transaction.execute(RECORD, await slow_call(event.task_id))

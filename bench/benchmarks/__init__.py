@@ -18,6 +18,7 @@ NAMES: Final = (
     "steady",
     "application",
     "once",
+    "chains",
     "distance",
     "dashboard",
 )

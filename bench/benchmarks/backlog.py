@@ -2,6 +2,7 @@
 
 Running processes that share a subscription get a backlog at once. Each call sleeps, and inserts one row. The limit is
 four calls at a time in each process. The time lasts from when the subscription is resumed to the last commit.
+Our calls each name a lock of their own, and the receivers accept any order.
 
 The plain inbox has as many processes, its own subscription, and one SQLAlchemy transaction for each result. There is
 no warm-up, so in a case's first round, the receivers do not know the handler's speed yet.
@@ -56,7 +57,6 @@ class Case:
     call_s: float
     receivers: int
     sample: Callable[[Run, Orbit, Receiver, Case], Sample]
-    function: str = "on_result"
 
 
 class _Backlog:
@@ -154,7 +154,6 @@ def _join(_: Run, orbit: Orbit, receiver: Receiver, case: Case) -> Sample:
 CASES: Final = {
     "1 s, one": Case(1, 1, _drain),
     "1 s, four": Case(1, 4, _drain),
-    "1 s, four, with a name": Case(1, 4, _drain, "with_name"),
     "0.5 s, six": Case(0.5, 6, _drain),
     "0.1 s, four": Case(0.1, 4, _drain),
     "3 s, eight": Case(3, 8, _drain),
@@ -180,7 +179,8 @@ def _compare(run: Run, orbit: Orbit, producer: Agent, name: str, receiver_name: 
     case = CASES[name]
     settings = {
         "RECEIVER_NAME": receiver_name,
-        "RECEIVER_HANDLER": f"bench.agents.slow:{case.function}",
+        "RECEIVER_HANDLER": "bench.agents.slow:on_result",
+        "RECEIVER_ACCEPT_ANY_ORDER": "1",
         CALL_VARIABLE: str(case.call_s),
     }
     with running_receiver(orbit, producer, case.receivers, **settings) as receiver, ExitStack() as stack:

@@ -11,7 +11,8 @@ stored and acknowledged. A round fails unless each task has run once and has its
 
 With keys, each tenth task has one of five concurrency keys.
 
-The consumers share one subscription and one node of a separate Orbit. Their handler inserts one row for each result.
+The consumers share one subscription and one node of a separate Orbit. They accept any order, and their handler
+names a lock and inserts one row for each result.
 The time lasts from the first delivery of a backlog to its last commit. The statements include Orbit's. A round fails
 unless each result has exactly one row.
 """

@@ -42,7 +42,8 @@ def _running(run: Run, count: int, events: int) -> Iterator[Callable[[int], Samp
         settings = {
             "ORBIT_URL": node.url,
             "ORBIT_RECEIVER_DSN": sandbox.receiver_dsn.with_host(**address).render(),
-            "RECEIVER_HANDLER": "bench.agents.on_result:on_result",
+            "RECEIVER_HANDLER": "bench.agents.on_result:with_name",
+            "RECEIVER_ACCEPT_ANY_ORDER": "1",
         }
         producer = stack.enter_context(orbit.agent("producer"))
         receiver = stack.enter_context(running_receiver(orbit, producer, count, **settings))

@@ -99,6 +99,12 @@ def test_backlog_passes_its_audit_also_if_a_receiver_is_killed_or_joins():
         assert min(last_row[side], joined[side]) > 0
 
 
+@pytest.mark.timeout(600)  # it waits for the leases of a killed process
+def test_chains_pass_their_audit_also_if_a_worker_is_killed():
+    by_unit = {line["unit"]: line["subject"] for line in bench("chains")}
+    assert min(by_unit["p50 ms"], by_unit["results/s"], by_unit["slowest s"]) > 0
+
+
 def test_ordinary_day_passes_its_audit_in_each_case(tmp_path: Path) -> None:
     lines = bench("ordinary_day", f"--results={tmp_path}")
     times = [line for line in lines if line["unit"] == "p99 ms to commit"]
