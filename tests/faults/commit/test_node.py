@@ -70,6 +70,7 @@ async def holding_one(behind: Behind) -> AsyncIterator[tuple[EventsClient, Any]]
         yield consumer, held
 
 
+@pytest.mark.long
 async def test_an_ack_whose_commit_is_not_answered_is_unavailable_and_the_same_proof_gets_its_receipt(
     behind: Behind,
 ) -> None:

@@ -54,6 +54,7 @@ async def shop(receiver):
     return receiver.dsns.admin
 
 
+@pytest.mark.medium
 @pytest.mark.oceanbase
 async def test_nothing_is_stored_between_the_tables_of_a_dump(receiver, shop, variables, results, api):
     variables = variables | CREDIT

@@ -64,6 +64,7 @@ def cut(text, before):
     return text[:position], text[position:]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("held_before", "is_emptied"),
     [
@@ -91,6 +92,7 @@ async def test_a_start_waits_for_the_load_and_repairs_refuse(parcel, held_before
     assert await parcel.steps() == tasks
 
 
+@pytest.mark.long
 async def test_a_dump_without_the_last_table_is_restored_by_the_advice(parcel):
     text, tasks = await parcel.dump_and_go_on(f"--ignore-table={parcel.dsn.database}.{LAST}")
     await parcel.load(text + f"DELETE FROM {FENCE} WHERE consumer_name = '';".encode())  # 0.13.0 has no such row
@@ -155,6 +157,7 @@ def databases(parcel, platform_dsn):
         yield Database(parcel.dsn.with_database(platform_dsn.database), stack, PLATFORM), Database(parcel.dsn, stack)
 
 
+@pytest.mark.long
 async def test_earlier_results_are_reported_after_a_restore_of_orbit_and_then_of_the_inbox(parcel, api, databases):
     tasks = [await cancelled_task(api) for _ in range(2)]
     parcel.variables["ORBIT_SUBSCRIPTION_ID"] = await subscribe(api)

@@ -66,6 +66,7 @@ async def test_a_node_waits(server, database, backup):
         assert await node.stop() == 0
 
 
+@pytest.mark.long
 async def test_a_receiver_waits_and_a_signal_ends_that(server, backup, variables, results):
     accounts = await new_receiver(server)
     variables |= {"ORBIT_RECEIVER_DSN": accounts.run.render()}

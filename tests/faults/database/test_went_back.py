@@ -34,7 +34,7 @@ from tests.support.receiver.fixtures.restores import BACK, HANDLER, orders, prob
 from tests.support.receiver.handlers import shop_handler
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_last_nights_dump_is_noticed_and_a_handler_waits_for_a_person(receiver, variables, results, platform_dsn):
     dsn, variables = receiver.dsns.admin, variables | HANDLER
     await receiver.sql(shop_handler.TABLE)
@@ -89,6 +89,7 @@ async def test_a_loss_that_no_replay_can_repair_is_in_the_metric_of_the_alert(
     assert "receiver_missing_events 2" in metrics.text
 
 
+@pytest.mark.long
 async def test_an_instance_that_runs_under_an_earlier_name_stores_nothing(receiver, variables, results, api):
     await receiver.sql(shop_handler.TABLE)
     async with ReceiverProcess("consume", variables=variables | HANDLER) as process:
@@ -99,6 +100,7 @@ async def test_an_instance_that_runs_under_an_earlier_name_stores_nothing(receiv
     assert len(await orders(receiver.dsns.admin)) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("max_open", [0, 10])
 async def test_a_checkpoint_saves_work_and_hides_nothing(
     receiver, variables, results, platform_dsn, api, monkeypatch, max_open
@@ -150,6 +152,7 @@ async def test_a_checkpoint_saves_work_and_hides_nothing(
             await lane.close()
 
 
+@pytest.mark.long
 async def test_an_inbox_that_goes_back_alone_is_noticed_after_the_clock_has_stepped_back(
     receiver, variables, results, api
 ):

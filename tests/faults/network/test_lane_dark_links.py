@@ -249,6 +249,7 @@ async def test_with_more_to_send_than_the_link_takes(lane_db: LaneDatabase) -> N
         await _works_again(lane, proxy)
 
 
+@pytest.mark.long
 async def test_a_vanished_clients_locks_are_freed_in_seconds(lane_db: LaneDatabase) -> None:
     """The server cannot see that the client is gone; the session's own short wait_timeout ends it."""
     await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")

@@ -87,6 +87,7 @@ async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_th
     assert [view["applied_events"] for view in before] == [1] * EVENTS
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("at", "then"), [("the view's lock", "applied"), ("its COMMIT", "duplicate")], ids=["between statements", "commit"]
 )

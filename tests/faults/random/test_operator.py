@@ -80,6 +80,7 @@ def test_a_scripted_history_leaves_each_result_once(installation, history, rows)
     assert outcome.rows == rows, outcome.transcript
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("history", "rows"), SLIPS)
 def test_a_slip_neither_doubles_nor_loses_a_row(installation, history, rows):
     outcome = play(installation, parse(history))
@@ -89,7 +90,7 @@ def test_a_slip_neither_doubles_nor_loses_a_row(installation, history, rows):
     assert outcome.rows == rows, outcome.transcript
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("history", "excuse"),
     [
@@ -109,7 +110,7 @@ def test_an_excused_outcome_is_counted(installation, history, excuse):
     assert outcome.excused == {excuse: 1}
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("history", "advice"),
     [

@@ -59,6 +59,7 @@ def seconds_in_calls(history, results, since, until):
     return 2 * sum(since <= at < until and words[1] == "calls" and words[3] in event_ids for at, words in history.trace)
 
 
+@pytest.mark.long
 def test_blocked_retries_take_a_quarter_of_the_time_while_others_wait():
     locked = [Result(9000 + row, READING, at=1, rows=[row]) for row in range(12)]
     good = [Result(task, READING, at=40 + task / 20) for task in range(2000)]
@@ -115,6 +116,7 @@ def test_a_result_without_a_function_does_not_wait_for_calls():
     assert longest_latency_s(run([Result(0, extra_s=3), *without]), without) < 0.1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("any_order", [False, True])
 @pytest.mark.parametrize("call_s", [0.05, 3])
 @pytest.mark.parametrize("receivers", [1, 2, 8])
@@ -193,6 +195,7 @@ def test_a_run_of_duplicates_is_not_inserted_first():
     assert 0 < history.trace_text().count("DuplicateKey") <= history.scenario.transactions
 
 
+@pytest.mark.long
 def test_one_deadlock_does_not_slow_queued_writes_for_long():
     function = Function("slow insert", Style.QUEUEING, call_s=0, statement_s=0.01)
     results = [Result(task, function) for task in range(3000)]

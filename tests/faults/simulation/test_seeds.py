@@ -8,15 +8,17 @@ from collections import Counter
 import pytest
 
 from tests.support.simulation import planted
-from tests.support.simulation.run import CI_SEEDS, explain, failures, simulate
+from tests.support.simulation.run import SEEDS, explain, failures, simulate
 from tests.support.simulation.scenario import Trouble, draw_scenario
-
-QUICK_SEEDS, _OTHER_SEEDS = CI_SEEDS[:40], CI_SEEDS[40:]
 
 
 @pytest.mark.parametrize(
     "seeds",
-    [QUICK_SEEDS, *(pytest.param(_OTHER_SEEDS[part::4], marks=pytest.mark.medium) for part in range(4))],
+    [
+        SEEDS[:40],
+        pytest.param(SEEDS[40:200], marks=pytest.mark.medium),
+        *(pytest.param(SEEDS[first : first + 200], marks=pytest.mark.long) for first in SEEDS[200::200]),
+    ],
     ids=str,
 )
 def test_seeds_pass(seeds):
@@ -47,7 +49,7 @@ def test_seeds_pass(seeds):
 )
 def test_a_planted_defect_is_found(monkeypatch, plant, check):
     plant(monkeypatch)
-    history = next(failures(CI_SEEDS))
+    history = next(failures(SEEDS))
     print(explain(history))
     assert history.violation[0] == check
 

@@ -273,6 +273,7 @@ async def test_the_recipe_for_consume_leaves_no_copy(shop):
     await shop.check_that_nothing_comes_back()
 
 
+@pytest.mark.long
 async def test_the_recipe_for_work_leaves_no_copy(shop):
     (export,) = commands_under("With receiver work")
     name, value = export.removeprefix("export ").split("=")
@@ -288,6 +289,7 @@ async def test_the_recipe_for_work_leaves_no_copy(shop):
         await shop.check_that_nothing_comes_back()
 
 
+@pytest.mark.long
 async def test_a_discard_stays_while_orbit_has_its_event(shop):
     _, prune = commands_under("With receiver consume")
     await shop.discard_one()
@@ -302,6 +304,7 @@ async def test_a_discard_stays_while_orbit_has_its_event(shop):
     assert await shop.database.sql("SELECT * FROM calls") == []
 
 
+@pytest.mark.long
 async def test_a_pruned_discard_is_not_stored_after_a_restore_of_orbit(shop):
     set_retention, prune = commands_under("With receiver consume")
     await shop.discard_one()

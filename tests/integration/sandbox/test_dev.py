@@ -87,7 +87,7 @@ def test_the_end_of_the_worker_is_an_error_that_says_so(runs: Runs) -> None:
     runs.nothing_is_left()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.lowest
 def test_an_app_without_a_worker_gets_the_sample_one_and_its_variables_are_printed(runs: Runs) -> None:
     (runs.folder / "here/app.py").write_text(
@@ -142,7 +142,7 @@ def test_an_app_runs_its_edited_code_and_drains_at_the_end(runs: Runs) -> None:
     assert runs.processes() == set()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_an_app_can_be_corrected_while_it_starts_and_ends_with_a_killed_orbit_dev(runs: Runs) -> None:
     (runs.folder / "here/app.py").write_text("from receiver import App\napp = App()")
     process = runs.launch(*ORBIT, "dev", "--app", "app.py")

@@ -6,7 +6,7 @@ import math
 import time
 from itertools import count
 
-from tests.support.simulation.run import CI_SEEDS, explain, failures, simulate
+from tests.support.simulation.run import SEEDS, explain, failures, simulate
 from tests.support.simulation.scenario import draw_scenario
 
 
@@ -35,7 +35,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.support.simulation", description=__doc__)
     parser.add_argument("--first", type=int, default=0, help="the seed to begin with")
     amount = parser.add_mutually_exclusive_group()
-    amount.add_argument("--count", type=int, default=len(CI_SEEDS), help="run so many seeds")
+    amount.add_argument("--count", type=int, default=len(SEEDS), help="run so many seeds")
     amount.add_argument("--minutes", type=float, help="run seeds for so long")
     amount.add_argument("--seed", type=int, help="run one seed, and print its scenario and trace")
     options = parser.parse_args()

@@ -22,7 +22,7 @@ from tests.support.simulation.process import Process
 from tests.support.simulation.scenario import WATCHDOG_S, Flaw, Trouble, draw_scenario
 from tests.support.simulation.subscription import ATTEMPTS, LEASE_S, Subscription, event_of
 
-CI_SEEDS = range(1000)
+SEEDS = range(1000)
 
 
 def simulate(scenario):

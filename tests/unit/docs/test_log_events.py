@@ -27,11 +27,13 @@ def logged(packages):
     return {event for events in packages.values() for event in events}
 
 
+@pytest.mark.medium
 def test_the_events_are_the_stable_ones(logged) -> None:
     """Users alert on these names. Add a new event to the file, and never rename one."""
     assert set(Path(__file__).with_name("stable_log_events.txt").read_text().splitlines()) == logged
 
 
+@pytest.mark.medium
 def test_the_page_only_explains_events_that_exist(logged) -> None:
     table = (ROOT / "docs/reference/metrics.md").read_text().split("\n## Log events\n")[1].split("\n## ")[0]
     cells = re.findall(r"^\| (`.*?) \|", table, re.MULTILINE)
@@ -40,6 +42,7 @@ def test_the_page_only_explains_events_that_exist(logged) -> None:
     assert explained <= logged
 
 
+@pytest.mark.medium
 def test_the_list_of_events_has_each_with_its_package(packages, logged) -> None:
     page = log_events.render()
     assert all(f"`{event}`" in page for event in logged)

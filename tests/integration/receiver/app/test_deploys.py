@@ -72,6 +72,7 @@ def work(release, variables):
     return ReceiverProcess("work", f"tests.support.receiver.apps.two_releases:{release}", variables=variables)
 
 
+@pytest.mark.long
 async def test_a_new_process_stores_what_an_old_one_has_refused_without_a_delivery(variables, shop, platform_dsn):
     async with work("old", variables) as old, OrbitClient.from_environment(variables) as client:
         subscription_id = (await old.logged(message("consuming")))[0]["subscription_id"]

@@ -114,6 +114,7 @@ def requests_for_restart(process):
     return [line for line in process.log if RESTART(line) and "event loop" not in line["reason"]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("service", "place", "command"),
     [pytest.param(*row, id=row[0], marks=[pytest.mark.long] if number else []) for number, row in enumerate(SERVICES)],
@@ -144,6 +145,7 @@ async def test_a_hung_service_asks_for_a_restart(application, api, systemd, serv
         await until(lambda: pings(systemd))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", [pytest.param(CONSUME, marks=pytest.mark.long), WORK], ids=["consume", "work"])
 async def test_a_black_hole_before_mysql_is_no_hang(application, receiver, command):
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:

@@ -42,6 +42,7 @@ async def test_a_repeated_key_does_not_run_again_and_releases_what_waits_for_it(
     assert await site.keys() == everywhere()
 
 
+@pytest.mark.long
 async def test_a_key_whose_task_has_failed_waits_for_an_operator_who_can_forget_it(site):
     await site.run(declined="fail", paid="ok")
     await site.remove(NOTHING)
@@ -62,6 +63,7 @@ async def test_a_key_whose_task_has_failed_waits_for_an_operator_who_can_forget_
     await eventually(lambda: runs(site), lambda keys: keys == ["declined", "declined", "paid"])
 
 
+@pytest.mark.long
 async def test_a_backfill_of_a_removed_occurrence_waits_for_an_operator_who_can_forget_it(site):
     key = "nightly@2020-01-01T00:00:00Z"
     await site.run(own="ok")

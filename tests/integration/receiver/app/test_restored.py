@@ -80,6 +80,7 @@ def paid(*names):
     return sorted((name, said) for name in names for said in ("booked", "credited", "paid"))
 
 
+@pytest.mark.long
 async def test_a_replay_holds_the_tasks_whose_rows_a_restore_has_lost(site):
     async with site.working():
         backup = await site.backup()

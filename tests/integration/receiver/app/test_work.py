@@ -65,6 +65,7 @@ async def test_one_process_runs_a_chain_and_keeps_its_subscription_and_schedules
         assert len((await client.list_subscriptions()).subscriptions) == 1
 
 
+@pytest.mark.long
 async def test_with_queues_it_runs_only_their_tasks_but_has_all_results_and_schedules(variables, shop):
     await shop.commit(jobs.moody.statement(["ok"], key="other", priority=9), jobs.call.statement(0, key="own"))
     async with (
@@ -102,6 +103,7 @@ async def test_a_task_starts_with_its_submission_in_whichever_worker_has_its_que
                 await eventually(partial(starts_at_once, statement))
 
 
+@pytest.mark.medium
 async def test_a_queue_that_no_task_has_is_refused(variables):
     said = await refused(variables, APP, "--queues", "default, sloow")
     assert "'sloow'" in said
@@ -166,6 +168,7 @@ async def test_run_tasks_ends_a_failing_task_as_orbit_does(variables, shop):
         assert await eventually(shop.notes, lambda notes: len(notes) == 2 * len(ways)) == tested
 
 
+@pytest.mark.medium
 async def test_a_blocked_task_holds_up_no_result_and_finishes_after_sigterm(variables, shop, tmp_path):
     await shop.commit(jobs.block.statement(str(tmp_path), key="block"))
     async with work(variables) as process, OrbitClient.from_environment(variables) as client:
@@ -207,6 +210,7 @@ async def test_an_app_that_has_ended_runs_again(variables):
     assert payloads == ["first", "second"]
 
 
+@pytest.mark.medium
 async def test_all_lacking_permissions_are_named_with_their_options(variables, tmp_path, platform_dsn, node, receiver):
     weak = await fresh_credentials(platform_dsn, permissions=[Permission.EVENTS_READ, Permission.WORKERS_CONNECT])
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=weak, dsn=receiver.dsns.run)
@@ -216,6 +220,7 @@ async def test_all_lacking_permissions_are_named_with_their_options(variables, t
     assert all(option in said for option in ("--worker-access", "--event-access", "--schedule-access"))
 
 
+@pytest.mark.medium
 async def test_wrong_settings_are_refused_before_any_task_runs(variables, ran, shop):
     await shop.commit(jobs.unheard.statement(1, key="a"))
     other_handler = variables | {"RECEIVER_HANDLER": "tests.support.receiver.apps.jobs:ended"}

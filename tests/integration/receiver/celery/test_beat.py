@@ -61,6 +61,7 @@ async def test_one_worker_is_in_charge_and_another_goes_on_from_its_state_after_
     assert not any(map(GAVE_UP, first.log + second.log))
 
 
+@pytest.mark.long
 async def test_a_run_that_cannot_be_sent_is_loud_and_blocks_no_other_and_no_argument_is_stored(team):
     async with team.worker("unsendable apart unnamed") as worker:
         (line, *_) = await worker.logged(message("scheduled task not sent"), count=2)
@@ -72,6 +73,7 @@ async def test_a_run_that_cannot_be_sent_is_loud_and_blocks_no_other_and_no_argu
     assert jobs.SECRET not in str(entries)
 
 
+@pytest.mark.long
 async def test_a_run_that_cannot_be_sent_stays_due(team, tmp_path):
     async with team.worker("often fragile") as worker:
         await team.goes_on()
@@ -205,6 +207,7 @@ async def test_the_first_turn_goes_on_from_the_file_of_celery_beat(team, tmp_pat
         assert await team.runs("hourly") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["schedule", pytest.param("schedule.dat", marks=pytest.mark.long)])
 async def test_no_schedule_starts_afresh_beside_a_file_that_cannot_be_read(team, tmp_path, name):
     (tmp_path / name).write_text("this is no database")
@@ -216,6 +219,7 @@ async def test_no_schedule_starts_afresh_beside_a_file_that_cannot_be_read(team,
         await team.goes_on()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", [pytest.param("worker", marks=pytest.mark.long), "beat"])
 async def test_a_separate_beat_and_a_worker_send_each_run_once(team, tmp_path, first):
     def beat():
@@ -289,6 +293,7 @@ async def test_an_entry_can_be_a_chord(team):
         await eventually(lambda: team.sql(callbacks), lambda rows: len(rows) > 1)
 
 
+@pytest.mark.long
 async def test_an_entry_without_a_next_run_shows_its_error_and_blocks_no_other(team):
     async with team.worker("april-31 often") as worker:
         await team.goes_on()

@@ -232,7 +232,7 @@ add(name="unparsable", task="unparsable", crontab=CrontabSchedule.objects.create
 """
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_entries_that_are_locked_or_invalid_show_their_errors_and_block_no_other(team):
     async def failing():
         return {name for name, row in (await team.entries()).items() if row["error"]}
@@ -274,7 +274,7 @@ async def test_an_entry_that_is_locked_after_a_run_blocks_no_other_when_the_tabl
     assert not any(map(GAVE_UP, worker.log))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_an_encrypted_entry_stays_encrypted_in_what_its_task_sends_after_the_commit(team):
     secret = "correct-horse-battery-staple"
     entry = {"task": "passing_on", "schedule": 1, "args": [secret], "options": {"encrypted": True}}

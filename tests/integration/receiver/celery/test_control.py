@@ -51,6 +51,7 @@ def complaints(process):
     return [line["message"] for line in process.log if line["level"] != "info"] + process.noise
 
 
+@pytest.mark.long
 async def test_a_busy_worker_answers_until_the_end_of_its_warm_shutdown(variables, tmp_path):
     await to_thread(app.control.broadcast, "remember", {"word": "before the start"})
     release = tmp_path / "release"
@@ -97,6 +98,7 @@ def counted(name, **how):
         return connection.default_channel.queue_declare(name, **how).message_count
 
 
+@pytest.mark.long
 async def test_a_worker_counts_the_tasks_that_wait_but_not_those_that_run(variables, shop, tmp_path):
     release = tmp_path / "release"
     await to_thread(jobs.mail.delay)  # stands for one that comes during the count, and may already run

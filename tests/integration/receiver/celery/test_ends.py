@@ -119,6 +119,7 @@ def flow(site):
     return Flow(site.dsn)
 
 
+@pytest.mark.long
 async def test_a_member_that_dies_after_its_end_counts_once(flow):
     header = [flow.step("other", "wait"), flow.step("task", "die", "return", task=late)]
     await flow.send(chord(header, flow.step("next")), unfinished=1)

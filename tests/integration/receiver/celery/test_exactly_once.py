@@ -138,6 +138,7 @@ async def test_a_step_that_is_published_again_is_one_task_but_an_id_can_be_used_
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "limit", "error"),
     [
@@ -240,6 +241,7 @@ async def test_ignore_and_replace_commit(jobs, shop, replace):
     assert await outcomes(ignored.parent, replaced) == [("PENDING", None), ("SUCCESS", "b")]
 
 
+@pytest.mark.long
 @BACKENDS
 async def test_ignore_and_a_replacement_survive_a_kill_after_the_commit(jobs, variables, shop):
     ignored = await to_thread(chain(jobs.pay.s("dies-a", "ignore"), jobs.record.s()))
@@ -294,6 +296,7 @@ async def test_a_chunk_goes_on_after_a_kill_between_its_items(jobs, variables, s
     assert await outcomes(*result.results) == [("SUCCESS", names)]
 
 
+@pytest.mark.long
 async def test_tasks_with_one_concurrency_key_take_turns(jobs, variables, shop):
     for _ in range(3):
         await to_thread(jobs.alone.delay, 7)

@@ -74,6 +74,7 @@ def named(caplog):
     return [[name for name in ("jobs.add", "jobs.slow") if name in one] for one in texts]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_close_only_drops_tasks_with_other_writes_and_names_them(shop, caplog, kind):
     def send(story):

@@ -37,7 +37,7 @@ for slow_call in (0, 1):  # the first one measures the payload, and the second o
 """
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_a_soft_limit_reaches_a_task_that_is_encoding_another_one(site):  # noqa: F811
     project = Project(site.dsn, with_django=False)
     await project.install()

@@ -39,6 +39,7 @@ async def run(project, hook, *, task="book", failures=1, **options):
     return [entry["status"] for entry in history], sum(task_id in line for line in failed.splitlines())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "hook",
     ["on_failure", *(pytest.param(hook, marks=long) for hook in ("after_return", "task_failure", "body", "rejecting"))],

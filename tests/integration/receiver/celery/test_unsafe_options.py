@@ -35,6 +35,7 @@ def worker_with(embedded, folder, options, settings):
     return ReceiverProcess("work", "unsafe:app", variables=variables)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "settings", "way_out"),
     [

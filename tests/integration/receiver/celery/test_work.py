@@ -60,7 +60,7 @@ async def test_only_real_failures_are_open_and_celerys_settings_are_followed_or_
     assert any("worker_direct" in line.get("setting", "") for line in process.log)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_celerys_options_a_time_limit_as_text_and_steps_that_cannot_run(variables, shop):
     await to_thread(jobs.add.delay, 1, 2)
     del variables["RECEIVER_HANDLER"]

@@ -78,6 +78,7 @@ async def test_an_unreadable_table_is_reported(desk):
     assert ("could not be searched" in page.text, "Nor does first_time" in page.text) == (True, False)
 
 
+@pytest.mark.long
 async def test_a_failed_event_is_shown_whole_unless_hidden(desk, monkeypatch):
     desk.variables["RECEIVER_ENCRYPTION_KEYS"] = key = token_urlsafe(32) + "="
     monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", key)

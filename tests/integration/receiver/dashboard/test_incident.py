@@ -58,6 +58,7 @@ def counts_by_class(overview):
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("credential", ["narrow", pytest.param("variables", marks=pytest.mark.long)])
 async def test_each_cause_has_its_true_count_and_its_list(shop, credential):
     first, *others = await shop.fail("order-1", *(f"other-{number}" for number in range(30)))
@@ -90,6 +91,7 @@ async def figures(shop, visitor):
     return on_page, status
 
 
+@pytest.mark.long
 async def test_the_counts_stay_true_through_a_redelivery_and_a_cancel(shop):
     task_ids = await shop.fail(*(f"{kind}-{number}" for kind in ("order", "other") for number in range(4)))
     await shop.tables.sql("DELETE FROM receiver_quarantine WHERE task_id IN %s", list(task_ids)[1:-1])
@@ -113,6 +115,7 @@ async def test_the_counts_stay_true_through_a_redelivery_and_a_cancel(shop):
             assert "\nreceiver_failed_results 4.0\n" in (await client.get(f"http://{line['address']}/metrics")).text
 
 
+@pytest.mark.long
 async def test_a_replay_does_not_count_failing_results_again(shop):
     first, _ = await shop.fail("order-1", "order-2")
     await shop.run("replay --all")
@@ -123,6 +126,7 @@ async def test_a_replay_does_not_count_failing_results_again(shop):
     assert (counts, len(status["problems"])) == ({"KeyError": 2}, 1)
 
 
+@pytest.mark.long
 async def test_the_advised_commands_select_by_the_cause_that_is_counted(shop):
     moved, stays = await shop.fail("order-1", "order-2")
     await shop.tables.sql("UPDATE broken SET other = 1")
@@ -137,6 +141,7 @@ async def test_the_advised_commands_select_by_the_cause_that_is_counted(shop):
     assert (await shop.deliveries())[moved]["state"] == "PENDING"
 
 
+@pytest.mark.long
 async def test_the_verdict_names_its_receiver_if_the_database_has_another(shop):
     await shop.fail("order-1")
     await shop.change("state = 'DISCARDED'")
@@ -152,6 +157,7 @@ async def test_the_verdict_names_its_receiver_if_the_database_has_another(shop):
     assert (await shop.status())["other_receivers"] == ["billing"]
 
 
+@pytest.mark.long
 async def test_a_worker_is_only_advised_until_a_task_has_ended(shop):
     async with dashboard(shop.variables) as visitor:
         assert "receiver work" in (await visitor.open("./")).text
@@ -170,6 +176,7 @@ async def test_a_count_that_orbit_has_capped_says_so(shop, monkeypatch):
     assert "At least 2 results" in status["verdict"]
 
 
+@pytest.mark.long
 async def test_a_retry_is_followed_until_it_has_failed_or_is_counted(shop):
     (task_id,) = await shop.fail("order-1")
     await shop.tables.sql("UPDATE receiver_quarantine SET times_seen = 3")
@@ -199,6 +206,7 @@ async def test_a_retry_is_followed_until_it_has_failed_or_is_counted(shop):
     assert await shop.orders() == {task_id: 1}
 
 
+@pytest.mark.long
 async def test_it_shows_what_the_database_has_while_orbit_is_down(shop):
     await shop.fail("order-1")
     # An empty variable counts as missing, so only Orbit could name the subscription.
@@ -239,6 +247,7 @@ async def hanging_orbit(url, answers):
                 writer.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("is_named", "answers"),
     [
@@ -256,6 +265,7 @@ async def test_a_search_shows_our_own_rows_while_orbit_hangs(shop, is_named, ans
     assert (page.status, "KeyError" in page.text, "state is not known" in page.text) == (200, True, True), page
 
 
+@pytest.mark.long
 async def test_it_consumes_nothing_and_needs_its_password(shop):
     await shop.results("paid-1")
     async with dashboard(shop.narrow) as visitor:
@@ -278,6 +288,7 @@ async def test_it_needs_no_worker_for_an_embedded_orbit(embedded):
     assert "Waiting for a receiver 0" in overview.text
 
 
+@pytest.mark.long
 async def test_a_verdict_that_cannot_be_renewed_is_withdrawn(shop, chromium):
     async with watched(chromium, http_credentials=LOGIN) as browser:
         async with dashboard(shop.narrow) as visitor:

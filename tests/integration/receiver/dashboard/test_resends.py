@@ -135,6 +135,7 @@ async def retry(variables, *arguments, code=0):
     return done
 
 
+@pytest.mark.long
 async def test_the_command_skips_a_resent_task(desk, ran):
     resent, _ = await fail_events(desk, "resent", "reused")
     await prune(desk, ran, "resent")

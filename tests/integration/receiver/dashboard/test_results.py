@@ -341,6 +341,7 @@ async def test_the_browser_asks_for_the_token_once(scene: Scene, chromium: Brows
         await browser.page.get_by_role("heading", name="no connection").wait_for()  # the script gets new pages, too
 
 
+@pytest.mark.long
 async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str], api: Api) -> None:
     task_id = await cancelled_task(api)
     async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:

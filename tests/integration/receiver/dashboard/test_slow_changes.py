@@ -70,6 +70,7 @@ async def test_a_slow_change_gets_the_time_of_a_web_process(desk, api, monkeypat
             assert (await changing).status_code == HTTPStatus.SERVICE_UNAVAILABLE
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("href", "method", "expected"),
     [

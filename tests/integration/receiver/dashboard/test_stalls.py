@@ -46,6 +46,7 @@ def new_key():
     return base64.urlsafe_b64encode(os.urandom(32)).decode()
 
 
+@pytest.mark.long
 async def test_a_chord_with_an_ignored_member_is_named_until_it_is_repaired_or_given_up(desk, ran):
     await desk.send(
         chord([echo.s(1), shrug.s(2).set(task_id="member")], echo.s().set(task_id="repaired")),

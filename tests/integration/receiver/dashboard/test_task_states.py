@@ -92,6 +92,7 @@ def rows_in(page):
     return page.html.count('type="checkbox" name=')
 
 
+@pytest.mark.long
 @states(in_ci="cancelled")
 async def test_the_retry_of_a_result_that_is_stored_meanwhile_runs_no_task(office, state):
     (task_id,) = await office.fail(state, "order-1")
@@ -110,6 +111,7 @@ async def test_the_retry_of_a_result_that_is_stored_meanwhile_runs_no_task(offic
     assert (await office.runs(), await office.shop.orders()) == ({task_id}, {task_id: 1})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_counted", [True, pytest.param(False, marks=pytest.mark.long)])
 async def test_a_bulk_cancel_leaves_a_result_alone_that_fails_after_the_question(office, monkeypatch, is_counted):
     first = await office.fail("succeeded", "order-1", "order-2")
@@ -138,6 +140,7 @@ async def test_a_retry_does_not_take_back_what_another_has_cancelled_meanwhile(o
     assert await office.runs() == {task_id}
 
 
+@pytest.mark.long
 @states(in_ci="failed")
 async def test_a_cancelled_result_is_listed_by_its_cause_and_can_be_taken_back(office, state):
     wanted, unwanted = await office.fail(state, "order-1", "other-1")
@@ -160,6 +163,7 @@ async def test_a_cancelled_result_is_listed_by_its_cause_and_can_be_taken_back(o
     assert "waits for a receiver" not in (await office.open("./")).text
 
 
+@pytest.mark.long
 @states(in_ci="failed", without=["succeeded"])
 async def test_a_task_and_its_failed_result_each_have_their_count_list_and_button(office, state):
     (task_id,) = await office.fail(state, "order-1")

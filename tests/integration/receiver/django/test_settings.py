@@ -86,6 +86,7 @@ def test_each_documented_variable_has_a_proof():
     assert documented == PROVED
 
 
+@pytest.mark.long
 @proves("RECEIVER_HANDLER", "RECEIVER_NAME", "RECEIVER_HTTP", "RECEIVER_PAGE", "RECEIVER_PAGE_TOKEN")
 @proves("RECEIVER_PAGE_BUTTONS", "RECEIVER_RETENTION", "ORBIT_LEASE", "ORBIT_LOG_TRACEBACKS", "ORBIT_MYSQL_WAIVE")
 @pytest.mark.parametrize(

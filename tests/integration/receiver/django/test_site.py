@@ -79,12 +79,14 @@ async def test_a_site_tests_its_tasks_without_orbit(site):
     assert "Ran 6 tests" in await manage("test", f"{SITE}.jobs.checks", f"--settings={SITE}.with_app", variables=site)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.executable != PYTHON, reason="the other environments have no Celery")
 async def test_a_site_tests_its_celery_tasks(site):
     said = await manage("test", f"{SITE}.wallets.checks", f"--settings={SITE}.with_celery", variables=site)
     assert "Ran 10 tests" in said
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command",
     [

@@ -43,13 +43,13 @@ async def test_the_orm_commits_with_the_result(receiver, run, options):
     assert await notes(receiver) == {f"good {WITH_SETTINGS}"}
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_each_connection_of_a_running_receiver_gets_the_late_settings(receiver, run):
     assert await run("late", "backlog") == ["applied"] * 40
     assert await notes(receiver) == {f"{number} {WITH_SETTINGS}" for number in range(40)}
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_the_database_is_recognised_under_another_address(receiver, run):
     dsn = receiver.dsns.admin
     assert await run(django=dsn.with_host("localhost", dsn.hosts[0][1])) == ["applied", "LookupError"]
@@ -71,6 +71,7 @@ def elsewhere(request, mysql, receiver):
     server.drop_database(database)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("elsewhere", "options"),
     [medium("database", ""), long("database", "late"), medium("server", ""), long("server", "late")],

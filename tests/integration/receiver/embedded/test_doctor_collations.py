@@ -47,6 +47,7 @@ async def test_one_converted_table_prevents_the_start(receiver, table):
         await check_at_start(receiver.lane())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tables", ["%orbit%", pytest.param("%", marks=pytest.mark.long)])
 async def test_an_embedded_orbit_only_starts_when_it_tells_keys_apart(embedded, tables):  # noqa: F811
     await embedded.sql("CREATE TABLE orbit_of_the_moon (name VARCHAR(9) PRIMARY KEY)")

@@ -6,6 +6,7 @@ import socket
 from asyncio import to_thread
 
 import httpx
+import pytest
 from structlog.testing import capture_logs
 
 from receiver.embedded import liveness
@@ -14,6 +15,7 @@ from tests.support.processes.waiting import is_alive, until
 from tests.support.receiver.fixtures.embedded import node_of
 
 
+@pytest.mark.long
 async def test_a_frozen_node_is_replaced(embedded, monkeypatch):
     node = EmbeddedNode(embedded.variables, background=False, log_level="WARNING", connections=2)
     try:

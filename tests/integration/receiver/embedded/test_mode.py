@@ -54,7 +54,7 @@ async def test_the_commands_work_before_and_without_a_worker(own_database):
     assert paused.out.strip().endswith('verdict="A person has paused every queue"')
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_a_separate_orbit_is_refused_until_the_embedded_one_is_left(embedded, separate):
     (refused,) = await ran(f"work {APP}", variables=separate)
     assert refused.code == 1

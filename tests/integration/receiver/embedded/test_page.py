@@ -127,7 +127,7 @@ async def test_receiver_consume_has_the_same_pages(embedded):
         assert (await client.get("/tasks/orbit")).status_code == 200
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_every_path_has_the_rules_of_access_of_the_receiver(embedded):
     async with embedded.working("--page", ANY_PORT) as worker:
         await charged(embedded, "paid")

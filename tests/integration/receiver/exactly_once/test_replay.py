@@ -41,6 +41,7 @@ async def test_a_task_and_the_one_that_it_has_sent_need_no_decision(invoices):
     assert await invoices.shop.notes() == [("ours", "booked")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("task", ["create", "create_only"])
 async def test_an_id_that_is_now_a_strangers_is_not_used(invoices, task):
     await book_and_lose(invoices, task)
@@ -51,6 +52,7 @@ async def test_an_id_that_is_now_a_strangers_is_not_used(invoices, task):
     assert await codes(invoices, "status") == [1]
 
 
+@pytest.mark.long
 async def test_a_task_whose_result_has_overtaken_its_senders_waits_for_a_person(invoices):
     sender, sent = await book_and_lose(invoices, "create")
     await list_in_order(invoices.platform_dsn, sent, sender)

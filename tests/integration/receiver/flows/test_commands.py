@@ -148,6 +148,7 @@ async def test_a_blocked_row_that_no_worker_checks_becomes_a_problem(desk):
     assert (await desk.status())[0] == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_join", [True, False])
 async def test_a_person_starts_one_blocked_task_and_gives_up_another(desk, has_join):
     await desk.write(

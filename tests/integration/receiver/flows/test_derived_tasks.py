@@ -63,6 +63,7 @@ async def states(application):
     return {key: row["state"] for key, row in (await application.rows()).items()}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("selection", ["--missing", pytest.param("--all", marks=pytest.mark.long)])
 async def test_an_unknown_task_waits_until_a_person_releases_it(application, run, first, selection):
     replay, status = await run(f"replay {selection}", "status", mails="1 2")

@@ -86,6 +86,7 @@ async def test_the_same_arguments_meet_no_refusal(shop, waits):
     assert (await shop.steps(), replay.code, status.code) == (STEPS, 0, 0), (replay, status)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("waits", WAITS)
 async def test_the_result_and_later_steps_wait_until_one_command_accepts_them(shop, waits):
     await shop.sell_and_restore()

@@ -59,6 +59,7 @@ async def is_empty(site):
     return not [table for table in tables if await site.shop.sql(f"SELECT 1 FROM {table}")]
 
 
+@pytest.mark.long
 async def test_members_stay_until_their_task_cannot_be_retried(site, monkeypatch):
     monkeypatch.setattr(joins, "MEMBERS_AT_ONCE", 1)
     await site.run(good="ok", bad="fail", other="ok")
@@ -109,6 +110,7 @@ async def test_keys_count_before_a_receiver_has_made_their_join(shop, receiver):
         }
 
 
+@pytest.mark.long
 async def test_retention_waits_while_more_failures_hold_tasks_than_orbit_can_keep(site, monkeypatch):
     monkeypatch.setattr(retention, "KEEP_MAX", 1)
     await site.run(first="fail", second="fail", other="ok")
@@ -151,6 +153,7 @@ async def until_quiet(site, results):
     await site.acknowledged()
 
 
+@pytest.mark.long
 @with_celery
 async def test_a_failed_chord_goes_with_its_failed_member(site):
     await to_thread(chord([echo.s(1), echo.s(2)]), gather.s())

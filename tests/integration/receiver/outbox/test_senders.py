@@ -70,6 +70,7 @@ async def test_another_application_does_not_repeat_a_task(application, gate, new
     assert (await application.tasks()).count("order") == 1
 
 
+@pytest.mark.long
 async def test_a_receiver_with_the_same_name_does_not_repeat_a_task(application, gate, new_receiver, ran):
     """It has moved to another application, and follows the advice of `status`."""
     gate.lose_answers, gate.hang = 1, True

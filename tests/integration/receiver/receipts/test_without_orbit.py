@@ -84,6 +84,7 @@ async def test_any_sign_of_an_orbit_makes_its_missing_address_a_failure(receiver
     assert (code, checks[0]["detail"]) == (1, "ORBIT_URL: is not set")
 
 
+@pytest.mark.long
 async def test_django_needs_only_the_app_until_it_has_a_task_for_orbit(own_database, tmp_path):  # noqa: F811
     async def manage(*command):
         variables = {"SITE_DATABASE": own_database.dsn.render(), "DJANGO_SETTINGS_MODULE": "only_first_time"}

@@ -42,6 +42,7 @@ async def store_all(shop: Shop) -> None:
         await shop.until_finished()
 
 
+@pytest.mark.long
 async def test_results_without_a_receiver_are_a_problem(shop: Shop, node: Node) -> None:
     subscription_id = shop.variables["ORBIT_SUBSCRIPTION_ID"]
 
@@ -64,6 +65,7 @@ async def test_results_without_a_receiver_are_a_problem(shop: Shop, node: Node) 
     assert await alarms(enabled=False) == (False, False)
 
 
+@pytest.mark.long
 async def test_many_failed_results_do_not_hide_that_the_receiver_is_gone(shop: Shop, monkeypatch) -> None:
     monkeypatch.setattr("receiver.core.observe.backlog.PAGE_SIZE", 2)
     await shop.fail("order-1", "order-2", "order-3")
@@ -134,6 +136,7 @@ async def test_the_guides_credential_sees_a_failed_task(
     assert task["queue"] == credentials["queue"]
 
 
+@pytest.mark.long
 async def test_a_failed_handler_is_no_failed_task(shop: Shop) -> None:
     await shop.fail("order-17")
     answer = await shop.run("status", shop.narrow)
@@ -143,6 +146,7 @@ async def test_a_failed_handler_is_no_failed_task(shop: Shop) -> None:
     assert answer.said[-1].startswith("results that cannot be stored: 1")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("credential", ["narrow", pytest.param("variables", marks=pytest.mark.long)])
 async def test_results_are_found_by_any_id(shop: Shop, credential: str) -> None:
     quarantined, only_in_orbit = await shop.fail("order-1", "order-2")

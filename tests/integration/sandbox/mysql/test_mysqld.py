@@ -78,7 +78,7 @@ def test_nobody_gets_in_without_the_password_of_this_run(own_mysql: MySQLServer)
         assert refused.value.args[0] == 1045
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_committed_row_survives_kill_and_start_on_the_same_port(own_mysql: MySQLServer) -> None:
     database = own_mysql.create_database("kept")
     with admin_cursor(database.admin) as cursor:
@@ -170,7 +170,7 @@ def test_nobody_gets_in_without_a_password_by_the_servers_socket_either(local: M
     assert refused.value.args[0] == 3118  # ER_ACCOUNT_HAS_BEEN_LOCKED
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_server_that_does_not_start_shows_the_end_of_its_log(local: MysqldProcess) -> None:
     local.stop()
     (local._data / "mysql.ibd").write_bytes(b"\0" * 4096)
@@ -197,7 +197,7 @@ def test_a_version_is_initialised_once_and_its_template_is_never_run(local: Mysq
     assert list((tmp_path / "runs").iterdir()) == []
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_taken_port_is_tried_again_on_another(local: MysqldProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = local.admin.hosts[0][1]
     offered = iter([taken, free_port()])

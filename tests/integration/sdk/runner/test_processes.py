@@ -99,6 +99,7 @@ async def test_a_crash_ends_one_attempt_and_names_its_cause(tmp_path):
     ]
 
 
+@pytest.mark.long
 async def test_at_their_time_limit_handlers_are_told_interrupted_and_killed_and_work_goes_on(tmp_path, caplog):
     names = ("receives", "resists", "holds_gil")
     runner = worker(3)
@@ -189,6 +190,7 @@ async def test_renewals_keep_a_child_alive_beyond_its_first_lease(tmp_path):
         assert await ended(platform, task_id) == [TaskState.SUCCEEDED]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stop", [WorkerRunner.halt, lambda runner: runner.stop(3)], ids=["halt", "short drain"])
 async def test_a_stop_kills_and_reports(tmp_path, stop):
     runner = worker()

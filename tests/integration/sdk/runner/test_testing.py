@@ -240,7 +240,7 @@ def test_my_worker(orbit_environ):
 """
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_the_fixture_gives_a_real_orbit(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["orbit.sandbox.pytest_plugin"]\n')
     (tmp_path / "test_mine.py").write_text(TEST)

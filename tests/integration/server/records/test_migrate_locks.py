@@ -36,6 +36,7 @@ def reader(root):
         yield cursor
 
 
+@pytest.mark.long
 async def test_submissions_go_on_while_a_migration_waits_for_a_transaction(api, root, reader):
     await api.subscribe()
     warnings = []

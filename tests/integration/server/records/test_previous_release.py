@@ -54,6 +54,7 @@ async def facts_of(orbit, subscription_id):
     return {delivery.event_id: [name for name in FACTS if getattr(delivery, name)] for delivery in listed}
 
 
+@pytest.mark.long
 async def test_both_see_the_same_gaps(turn, shop, client, old, result):
     async def seen():
         answers = []

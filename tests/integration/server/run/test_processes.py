@@ -156,6 +156,7 @@ def test_a_database_without_tables_is_refused_by_name_of_the_remedy(fresh_dsn: D
     assert not output.exists()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(EMBEDDED, reason="`receiver doctor` has the statements for that layout")
 async def test_a_node_only_starts_when_its_tables_tell_keys_apart(fresh_dsn: DSN) -> None:
     environment = {"ORBIT_MYSQL_DSN": fresh_dsn.render()}

@@ -273,6 +273,7 @@ def test_every_route_and_every_frame_has_an_entry(node: Node) -> None:
     assert client_frames(worker_schema()) == {*SESSION_FRAMES[worker_frames.SUBPROTOCOL], *OF_ATTEMPTS, *OF_TASKS}
 
 
+@pytest.mark.long
 async def test_who_is_nobody_gets_one_answer_to_everything(owner: Owner, platform_dsn: DSN) -> None:
     revoked = await fresh_credentials(platform_dsn)
     statement = "UPDATE credentials SET revoked_at = UTC_TIMESTAMP(6) WHERE credential_id = :id"

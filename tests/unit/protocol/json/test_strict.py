@@ -427,6 +427,7 @@ _pieces = st.lists(
 ).map("".join)  # fmt: skip
 
 
+@pytest.mark.medium
 @given(_values, st.booleans())
 def test_whatever_the_standard_library_writes_is_read_back(value: Any, ascii_only: bool) -> None:
     data = json.dumps(value, ensure_ascii=ascii_only).encode()

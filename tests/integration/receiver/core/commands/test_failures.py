@@ -174,7 +174,7 @@ async def test_each_cause_is_one_problem_and_its_command_repairs_it(shop: Shop) 
     assert (await shop.status())["problems"] == []
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_the_class_of_an_exception_selects_its_results(shop: Shop) -> None:
     first, second, _ = await shop.fail("order-1", "order-2", "other-1")
     await shop.tables.sql("DELETE FROM broken")
@@ -205,7 +205,7 @@ async def test_an_unknown_cause_fails_and_is_told_the_known_ones(shop: Shop) -> 
     assert (await shop.run(f"quarantine redeliver {suggested}"))[:2] == (0, "waiting=1 expired=0\n")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.with_features
 async def test_only_a_terminal_begins_with_the_verdict_and_the_key(shop: Shop) -> None:
     (delivery_id,) = (await shop.fail("order-4711")).values()
@@ -238,7 +238,7 @@ async def test_a_receiver_with_the_permission_finishes_a_discard(shop: Shop) -> 
     assert ((await shop.status())["problems"], await shop.orders()) == ([], {})
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2", "order-3", "order-4", "order-5", "order-6", "other-1")
     both, without_row, denied, away, in_orbit, wanted, _ = failed.values()

@@ -61,6 +61,7 @@ async def test_all_skips_what_the_handler_has_probably_had(history):
     assert (answer.code, await history.orders()) == (0, {event.task_id: 1})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("handler", "shares"), [("writes_log", True), ("reads_log", False)])
 async def test_many_results_are_stored_in_order_around_one_that_still_fails(history, handler, shares):
     numbers = [number for number in range(150) if number != 100]
@@ -107,6 +108,7 @@ async def stops_at_second(transaction, event):
     await failing_handler.on_result(transaction, event)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stop", ["SIGINT", "SIGTERM", "SIGKILL"])
 async def test_orbit_learns_what_an_interrupted_run_has_stored(history, stop):
     first, _ = await refused(history)
@@ -160,6 +162,7 @@ async def test_a_lost_result_that_a_replay_has_refused_holds_up_no_retry(history
     assert await history.orders() == {event.task_id: 1}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seconds", [STORE_TIMEOUT_S + 2, pytest.param(40, marks=pytest.mark.long)])
 async def test_a_result_that_is_too_slow_for_a_delivery_is_stored(history, seconds):
     event, _ = await refused(history)

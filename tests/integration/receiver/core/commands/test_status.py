@@ -49,6 +49,7 @@ async def test_something_else_at_the_address_is_a_problem() -> None:
         assert await query_running_receiver(address) == Unanswered(f"{address} is not the address of a receiver")
 
 
+@pytest.mark.long
 @pytest.mark.oceanbase
 async def test_it_asks_the_instance_the_database_and_the_platform(
     ran: Commands,

@@ -55,6 +55,7 @@ async def test_it_says_so_within_a_minute(shop):
         assert NOT_STORED in await eventually(lambda: problems(shop), within_s=59)
 
 
+@pytest.mark.long
 @pytest.mark.with_features
 async def test_the_advice_only_names_the_quarantine_for_results_that_it_has(shop):
     async def advice():

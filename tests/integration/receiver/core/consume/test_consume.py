@@ -229,6 +229,7 @@ async def test_a_revoked_credential_ends_it_with_the_setting_to_check(
     assert "check ORBIT_CREDENTIALS_FILE" in said[-1]
 
 
+@pytest.mark.medium
 async def test_invalid_events_fail_alone_loudly_and_their_neighbours_are_stored(
     receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:

@@ -123,6 +123,7 @@ async def test_a_lost_ok_of_commit_makes_the_demo_print_nothing_false(
     assert [row["state"] for row in await deliveries(platform_dsn, subscription["subscription_id"])] == ["ACKED"]
 
 
+@pytest.mark.long
 async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged(
     receiver: ReceiverDatabase, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:

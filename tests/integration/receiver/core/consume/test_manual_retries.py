@@ -72,6 +72,7 @@ async def test_a_review_that_waits_for_its_next_attempt_leaves_the_order_paid(
     assert await calls(receiver) == ["SUCCEEDED"]
 
 
+@pytest.mark.long
 async def test_results_name_the_first_task_of_a_long_series(api, platform_dsn):
     tasks = [await cancelled_task(api)]
     for _ in range(103):  # more than one query follows back

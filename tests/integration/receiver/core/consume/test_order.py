@@ -75,6 +75,7 @@ async def test_a_receiver_that_lacks_a_type_hands_over_in_order(depot, receiver)
     assert not any(map(outcome("handler_failed"), old.log))
 
 
+@pytest.mark.long
 async def test_a_type_that_nobody_knows_steps_aside(depot):
     await depot.results("1:lost", "2:lost", kind="unknown")
     await depot.results("1:packed")
@@ -83,6 +84,7 @@ async def test_a_type_that_nobody_knows_steps_aside(depot):
         await process.logged(outcome("handler_failed"), count=2)
 
 
+@pytest.mark.long
 async def test_whoever_takes_over_ends_the_query_of_a_killed_receiver(depot, receiver):
     async def endless_queries():
         return await receiver.sql(

@@ -329,6 +329,7 @@ async def test_a_write_through_another_connection_is_refused_before_it_is_sent(r
     assert (await receiver.inbox(), await notes(receiver)) == ([], set())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("in_router", [False, True])
 async def test_that_write_can_be_accepted(receiver, lane, own, in_router):
     handlers, _ = own

@@ -64,6 +64,7 @@ def test_set_by_the_application(mysql, framework, together):
     check(compared(mysql, framework, "options", together=together), named=REFUSED_BY_MYSQL)
 
 
+@pytest.mark.long
 @ways()
 def test_set_on_the_server(server, framework, together):
     check(compared(server, framework, "server", together=together), silent=NOT_FROM_THE_SERVER - {UNDONE_BY[framework]})

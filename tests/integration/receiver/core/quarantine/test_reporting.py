@@ -52,6 +52,7 @@ async def results(node, credentials, subscription_id):
             await (await client.submit("price", 1, key=key)).result()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("results")
 async def test_a_message_is_only_shown_on_request(ran, with_handler, receiver, platform_dsn, subscription_id):
     variables = with_handler("on_result")
@@ -128,6 +129,7 @@ async def test_a_later_delivery_erases_the_exception(with_handler, api, receiver
         await eventually(lambda: messages(receiver), lambda stored: "no rate" not in stored)
 
 
+@pytest.mark.long
 async def test_a_start_after_a_kill_reports_the_leases(with_handler, api, platform_dsn, subscription_id):
     await cancelled_task(api)
     async with ReceiverProcess("consume", variables=with_handler("dies")) as killed:

@@ -55,6 +55,7 @@ async def test_a_discard_in_a_backup_does_not_excuse_its_retry(shop, failed, is_
     assert (await shop.orders(), (await shop.status())["problems"]) == ({task_id: 1}, [])
 
 
+@pytest.mark.long
 async def test_a_lost_retry_that_fails_again_waits_for_an_operator(shop, failed):
     _, delivery_id = failed
     await succeeds(shop, f"quarantine discard {delivery_id}")
@@ -75,6 +76,7 @@ async def test_a_lost_retry_that_fails_again_waits_for_an_operator(shop, failed)
     assert "only a backup has it" in (await shop.run(f"quarantine retry {delivery_id} --include-discarded")).out
 
 
+@pytest.mark.long
 async def test_a_discard_that_orbit_may_not_be_told_of_still_holds(shop, failed):
     _, delivery_id = failed
     await shop.change("state = 'ACKED', acked_at = UTC_TIMESTAMP()")  # as if a replay had refused it
@@ -87,6 +89,7 @@ async def test_a_discard_that_orbit_may_not_be_told_of_still_holds(shop, failed)
     assert (await shop.orders(), (await shop.status())["problems"]) == ({}, [])
 
 
+@pytest.mark.long
 async def test_discarding_a_stored_result_has_it_acknowledged(shop, failed):
     _, delivery_id = failed
     await shop.tables.sql("DELETE FROM broken")
@@ -95,6 +98,7 @@ async def test_discarding_a_stored_result_has_it_acknowledged(shop, failed):
     assert await state_in_orbit(shop) == "ACKED"
 
 
+@pytest.mark.long
 async def test_another_receiver_cannot_give_up_an_acknowledged_result(shop, failed):
     _, delivery_id = failed
     await shop.change("state = 'ACKED', acked_at = UTC_TIMESTAMP()")
@@ -103,7 +107,7 @@ async def test_another_receiver_cannot_give_up_an_acknowledged_result(shop, fail
     assert (answer.code, await state_in_orbit(shop)) == (1, "ACKED")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("has_died", [True, False], ids=["killed", "outage"])
 async def test_a_receiver_reports_what_a_retry_could_not(shop, failed, has_died):
     task_id, delivery_id = failed
@@ -144,6 +148,7 @@ HALF_LOADED = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "fence", [pytest.param(name, marks=() if name == "paused" else pytest.mark.medium) for name in HALF_LOADED]
 )

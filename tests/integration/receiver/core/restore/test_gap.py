@@ -43,6 +43,7 @@ async def missed(shop):
     return task_ids
 
 
+@pytest.mark.long
 async def test_the_gap_is_reported_until_its_advice_is_followed(shop, missed):
     await succeeds(shop, "replay --missing")
     await succeeds(shop, f"replay --task {missed[0]}")
@@ -111,6 +112,7 @@ async def test_another_database_cannot_give_up_the_gap(shop):
         assert (await client.list_replay(shop.variables["ORBIT_SUBSCRIPTION_ID"])).gap
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("missed")
 async def test_what_an_interrupted_replay_has_asked_for_is_given_up_too(shop):
     async with admin.session(shop.tables.dsns.admin) as session:
@@ -161,6 +163,7 @@ async def test_a_workers_retention_waits_for_the_gap(shop):
             await RetentionJob(client, lanes, settings, Fence(settings.scope).check).run_once(EMBEDDED_RETENTION)
 
 
+@pytest.mark.long
 async def test_a_failing_result_that_the_closing_gave_up_is_fetched(shop):
     ((task_id, _),) = (await shop.fail("order-1")).items()
     await close(shop)

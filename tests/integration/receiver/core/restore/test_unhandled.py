@@ -52,6 +52,7 @@ async def earlier(shop, *keys):
 KINDS = pytest.mark.parametrize("miss", [earlier, unhandled])
 
 
+@pytest.mark.long
 @KINDS
 async def test_they_are_reported_until_the_advice_is_followed(shop, miss):
     missed = await miss(shop, "fine-1", "fine-2")
@@ -69,6 +70,7 @@ async def test_they_are_reported_until_the_advice_is_followed(shop, miss):
     assert (await shop.orders(), (await shop.status())["problems"]) == (dict.fromkeys(missed + later, 1), [])
 
 
+@pytest.mark.long
 @KINDS
 async def test_what_is_given_up_stays_so(shop, miss):
     await miss(shop, "fine-1")
@@ -104,6 +106,7 @@ async def test_only_the_times_without_a_handler_are_replayed(shop):
     assert await shop.orders() == dict.fromkeys(task_ids, 1)
 
 
+@pytest.mark.long
 async def test_a_killed_replay_passes_each_result_once(shop):
     first, second, third = [(await unhandled(shop, f"fine-{number}"))[0] for number in range(3)]
     async with admin.session(shop.tables.dsns.admin) as session:

@@ -75,6 +75,7 @@ def project(tmp_path):
     return Project(tmp_path)
 
 
+@pytest.mark.long
 async def test_autogenerate_only_drops_the_applications_tables(project, receiver_dsns):
     await init(receiver_dsns.init)
     await asyncio.to_thread(embedded, receiver_dsns.admin, *ORBIT_ADMIN, "migrate")

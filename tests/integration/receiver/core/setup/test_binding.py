@@ -46,6 +46,7 @@ async def start(variables, handler=None, **given):
         assert started.running
 
 
+@pytest.mark.long
 async def test_after_a_kill_a_wrong_start_takes_nothing_and_each_order_gets_one_result(
     ran, variables, receiver, staging, api, platform_dsn
 ):

@@ -102,7 +102,7 @@ async def test_names_that_are_meant_to_share_a_handler_both_start(old, new):
     await new.start(**MEANT)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_a_function_of_a_script_is_one_handler(named, new, tmp_path):
     assert await named("old").starts_as_script()
     assert not await new.starts_as_script()
@@ -110,7 +110,7 @@ async def test_a_function_of_a_script_is_one_handler(named, new, tmp_path):
     assert await named("third").starts_as_script(shutil.copy(shop_script.__file__, tmp_path))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_a_function_of_a_script_is_the_same_when_it_is_imported(named, new):
     old = named("old")
     assert await old.starts_as_script()

@@ -130,6 +130,7 @@ async def test_only_the_users_functions_need_a_zone(receiver, in_china):
             await check_time_zone(receiver.lane(), handler)
 
 
+@pytest.mark.long
 @pytest.mark.with_features
 @pytest.mark.parametrize(
     ("options", "more", "expected"),

@@ -85,6 +85,7 @@ async def test_the_privileges_of_a_role_count(receiver):
     assert not await check_tables_of(run, writes=ALL_TABLES)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("others", ["hidden", "missing"])
 async def test_two_tables_suffice_without_a_handler(ran, variables, receiver, api, others):
     if others == "hidden":
@@ -125,6 +126,7 @@ async def test_a_handler_does_not_start_if_such_a_patch_cannot_be_checked(variab
             pass
 
 
+@pytest.mark.long
 async def test_no_delivery_is_taken_before_the_fence_is_raised(variables, receiver, api, platform_dsn):
     await cancelled_task(api)
     async with admin.session(receiver.dsns.admin) as other:

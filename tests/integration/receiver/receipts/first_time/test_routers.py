@@ -131,6 +131,7 @@ async def test_a_routed_model_warns_once(site):
     assert "connections['billing']" in check["advice"]
 
 
+@pytest.mark.long
 async def test_the_named_connection_has_its_own_keys(site):
     await site.manage(*MIGRATE)
     await admin.sql(site.billing, "DROP TABLE receiver_messages")  # as 0.9.0 has left the database
@@ -148,6 +149,7 @@ async def test_the_named_connection_has_its_own_keys(site):
     assert await admin.sql(site.billing, KEYS) == [("young",)]
 
 
+@pytest.mark.long
 async def test_a_worker_prunes_each_database(site):
     await site.manage("receiver", "init", "--embedded")
     site.configure(f"RECEIVER_HANDLER = {APP!r}\nRECEIVER_MESSAGE_RETENTION = '35d'")

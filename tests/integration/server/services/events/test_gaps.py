@@ -258,6 +258,7 @@ async def test_nothing_is_owed_to_a_closed_subscription(shop, result):
         await shop.orbit.record_events(shop.id, [await result()], DeliveryState.PENDING)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "statement",
     [sql.HELD, sql.MISSED, sql.OF_TASKS, sql.VISIBLE_TASKS, recording.OF_EVENTS, gaps.READ, MISSED_AMONG],

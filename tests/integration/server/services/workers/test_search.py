@@ -100,6 +100,7 @@ async def cost(shop, platform_dsn, capabilities, number, capacity, *, foreign=0)
     return (await reads(shop) - before) / len(done)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("number", "capacity", "foreign"),
     [
@@ -146,6 +147,7 @@ async def in_order(shop):
     return [task_id for (task_id,) in rows]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 async def test_the_order_holds_across_kinds_priorities_and_nodes(shop, platform, seed):
     chance = random.Random(seed)

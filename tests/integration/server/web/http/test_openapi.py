@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from tests.support.platform.nodes import Api
 
 
+@pytest.mark.long
 async def test_the_document_is_published_valid_and_made_from_the_table(api: Api) -> None:
     del api.http.headers["Authorization"]
 

@@ -64,6 +64,7 @@ async def drain(store):
         yield drain
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "size"), [("quick", 16), ("slow", 1), ("batch", LARGEST_BATCH), ("ignored", LARGEST_BATCH)]
 )
