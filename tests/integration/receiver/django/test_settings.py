@@ -33,6 +33,8 @@ REFUSED = [
     ("RECEIVER_MAX_CONNECTIONS", 1, "work", "from 2 to 1000"),
     ("RECEIVER_ACCEPT_OUTSIDE_WRITES", 2, "work", "0 or 1"),
     ("RECEIVER_ACCEPT_SAME_HANDLER", 2, "work", "0 or 1"),
+    ("RECEIVER_ACCEPT_ANY_ORDER", 2, "work", "0 or 1"),
+    ("RECEIVER_CALL_TIMEOUT", 2, "work", "seconds from 5 to 600"),
     ("RECEIVER_BATCH_SIZE", 0, "work", "whole number from 1"),
     ("RECEIVER_AUTO_REPLAY", 2, "work", "0 or 1"),
     ("RECEIVER_MESSAGE_RETENTION", timedelta(hours=1), "work", "between 1d"),
