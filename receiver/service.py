@@ -26,11 +26,12 @@ from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver import features
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.consume.run import consume
 from receiver.core.consume.subscription import resolve_subscription
 from receiver.core.fatal_errors import describe_fatal_error, log_fatal_error
 from receiver.core.ignored_settings import warn_of_ignored_settings
-from receiver.core.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
+from receiver.core.settings import SETTINGS_ERRORS, settings_from_arguments
 from receiver.core.setup.patches import check_patches
 
 if TYPE_CHECKING:

@@ -14,20 +14,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from orbit.mysql.allowance import Allowance
-from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
+from orbit.mysql.dsn import DSN, InvalidDSN
 from orbit.mysql.times import LaneTimes
-from orbit.network.loopback import is_loopback
-from orbit.protocol.embedded import CONNECTIONS as NODE_CONNECTIONS
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.typed import typed_id
 from orbit.protocol.json.values import parse_name
-from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import Environment, SettingsError
 from orbit.sdk import Credentials, InvalidConfiguration
 from orbit.sdk.http.endpoint import Endpoint
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.sdk.usercode.named import is_in_file, name_by_file
 from receiver.core.config import names
+from receiver.core.config.connections import (
+    check_connection_limit,
+    count_node_connections,
+    load_max_connections,
+    make_allowance,
+)
 from receiver.core.config.logins import load_dsn as load_dsn  # noqa: PLC0414 - exported
 from receiver.core.config.names import DSN_VARIABLE as DSN_VARIABLE  # noqa: PLC0414 - exported
 from receiver.core.config.retention import (
@@ -58,7 +61,6 @@ SEPARATE_ORBIT_VARIABLES: Final = (
     *("ORBIT_CLIENT_CERT_FILE", "ORBIT_CLIENT_KEY_FILE"),
 )
 """The variables that only a separate Orbit needs."""
-CONNECTIONS_VARIABLE: Final = "RECEIVER_MAX_CONNECTIONS"
 SAME_HANDLER_VARIABLE: Final = "RECEIVER_ACCEPT_SAME_HANDLER"
 ANY_ORDER_VARIABLE: Final = "RECEIVER_ACCEPT_ANY_ORDER"
 EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
@@ -73,20 +75,9 @@ MAX_TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
 MAX_SPARE_TRANSACTIONS: Final = 2
 """How many more may be open whose calls have returned. The fence and COMMIT take about a third of a short call's."""
-DEFAULT_EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
-"""The default connection limit with an embedded Orbit: nine for the receiver, and the rest for the node.
-
-The relay uses a spare connection to wait for the application's commits. With fewer than nine, there would be none to
-spare.
-"""
-MIN_CONNECTIONS: Final = 2
-"""A receiver needs one connection to write and one to read, and so does an embedded node."""
-_VALID_CONNECTION_LIMITS: Final = range(MIN_CONNECTIONS, 1001)
 
 SETTINGS_ERRORS: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
 """The exceptions that mean a wrong setting. When one is raised, the command has not changed anything yet."""
-
-_log: Final = get_logger("receiver.settings")  # users' filters know this name
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -252,7 +243,7 @@ def load_consume_settings(variables: Mapping[str, str]) -> ConsumeSettings:
         call_timeout_s=load_call_timeout(variables),
         mistakes=load_mistakes(variables),
         max_connections=(limit := load_max_connections(variables)),
-        allowance=_make_allowance(limit, embedded=settings.embedded),
+        allowance=make_allowance(limit, embedded=settings.embedded),
         chosen_retention=_load_retention(variables),
         chosen_message_retention=_load_message_retention(variables),
     )
@@ -298,7 +289,7 @@ def settings_from_arguments(
             max_connections=(
                 limit := load_max_connections(variables)
                 if max_connections is None
-                else _check_connection_limit(max_connections, "max_connections")
+                else check_connection_limit(max_connections, "max_connections")
             ),
             allowance=Allowance(limit),
             dsn=load_dsn(variables) if dsn is None else DSN.parse(dsn, source="dsn"),
@@ -385,34 +376,6 @@ def check_optional_settings(variables: Mapping[str, str]) -> None:
         _load_message_retention,
     ):
         loader(variables)
-
-
-def describe_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
-    """Return a warning if the connection to the database is not protected by verified TLS, or None. No I/O.
-
-    `variable` is where the DSN comes from.
-
-    This is not an error, because the network may be private. Production systems need verified TLS.
-    """
-    if all(is_socket(host) or is_loopback(host) for host, _ in dsn.hosts):
-        return None
-    # If the DSN was made from Celery's `receiver_database_url`, the warning must name that setting instead.
-    if variable == DSN_VARIABLE and dsn.render() in names.dsns_from_celery:
-        variable = names.URL_SETTING
-    if dsn.ssl.mode is SSLMode.DISABLED:
-        return f"{variable}: events and results are sent over the network unencrypted; turn TLS on with ssl_ca"
-    if dsn.ssl.mode is SSLMode.PREFERRED:
-        return f"{variable}: the server is not verified, and TLS is only used if it offers that; set ssl_ca"
-    if dsn.ssl.mode is SSLMode.REQUIRED:
-        return f"{variable}: the identity of the server is not verified; set ssl_ca, or ssl_mode to VERIFY_CA"
-    return None
-
-
-def warn_of_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> None:
-    """Log a warning if the connection to the database is not protected."""
-    reason = describe_weak_tls(dsn, variable)
-    if reason is not None:
-        _log.warning("database connection exposed", reason=reason)
 
 
 def _load_url(variables: Mapping[str, str]) -> str:
@@ -507,39 +470,6 @@ def _load_consumer_name(variables: Mapping[str, str]) -> str:
         return parse_name(name, "name", max_length=CONSUMER_NAME_LENGTH)
     except InvalidValue as error:
         raise SettingsError("RECEIVER_NAME", error.reason) from None
-
-
-def load_max_connections(variables: Mapping[str, str]) -> int | None:
-    """Read RECEIVER_MAX_CONNECTIONS, or return None if it is not set."""
-    text = Environment(variables).optional(CONNECTIONS_VARIABLE)
-    if text is None:
-        return None
-    # The length is checked because `int` refuses a huge number of digits. None gets the usual error message.
-    return _check_connection_limit(int(text) if text.isdecimal() and len(text) < 9 else None, CONNECTIONS_VARIABLE)
-
-
-def count_node_connections(limit: int | None) -> int:
-    """Return how many connections an embedded node gets of the worker's `limit`, which is None by default. No I/O.
-
-    The receiver gets the larger half, because the application's code runs in its transactions. The node never gets
-    more than it can use (NODE_CONNECTIONS). So of 10 connections it gets 4, and of 100 it gets 7.
-    """
-    return max(MIN_CONNECTIONS, min(NODE_CONNECTIONS, ((limit or DEFAULT_EMBEDDED_CONNECTIONS) - 1) // 2))
-
-
-def _make_allowance(limit: int | None, *, embedded: bool) -> Allowance:
-    """Return the receiver's own connection limit, which is what an embedded node leaves of `limit`."""
-    if not embedded:
-        return Allowance(limit)
-    return Allowance(max(MIN_CONNECTIONS, (limit or DEFAULT_EMBEDDED_CONNECTIONS) - count_node_connections(limit)))
-
-
-def _check_connection_limit(connections: object, source: str) -> int:
-    if not isinstance(connections, int) or connections not in _VALID_CONNECTION_LIMITS:
-        raise SettingsError(
-            source, f"must be a whole number from {_VALID_CONNECTION_LIMITS[0]} to {_VALID_CONNECTION_LIMITS[-1]}"
-        )
-    return connections
 
 
 def _load_subscription_id(variables: Mapping[str, str]) -> str:

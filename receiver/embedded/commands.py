@@ -13,7 +13,7 @@ from orbit.runtime.process.lifetime import received
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.variables import VARIABLES
 from receiver.core.command.orbit_access import LONG_RUNNING_COMMANDS
-from receiver.core.settings import count_node_connections, load_max_connections
+from receiver.core.config.connections import count_node_connections, load_max_connections
 from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import is_embedded
 from receiver.embedded.child import GivenUp

@@ -38,4 +38,4 @@ class Hooks(Feature):
 
         if install.read_embedded_queue_id(VARIABLES) is not None:
             install.migrate(VARIABLES, check=check)
-            print_stderr("the tables of the embedded Orbit have its version")
+            print_stderr("the tables of the embedded Orbit are up to date")

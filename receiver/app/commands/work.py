@@ -48,12 +48,13 @@ from receiver.core.command.run import (
     run_or_exit,
 )
 from receiver.core.command.waiting import wait_for_services
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.consume.run import DRAIN_S, consume
 from receiver.core.consume.subscription import retry_while_unavailable
 from receiver.core.fatal_errors import log_fatal_error
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.ignored_settings import check_retention_setting, warn_of_ignored_settings
-from receiver.core.settings import load_consume_settings, warn_of_weak_tls
+from receiver.core.settings import load_consume_settings
 from receiver.core.setup.patches import check_patches
 from receiver.dashboard.commands.page_servers import make_dashboard_server
 from receiver.django.config import PROJECT_APP_NAME, is_debug, set_up_django_and_read_variables

@@ -13,11 +13,12 @@ from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
 from receiver.core.command.run import EXIT_FAILURE, exit_on_error, fail, read_settings, run_or_exit
 from receiver.core.command.waiting import wait_for_services
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.consume.run import DRAIN_S, consume
 from receiver.core.consume.subscription import resolve_subscription
 from receiver.core.fatal_errors import log_fatal_error
 from receiver.core.ignored_settings import warn_of_ignored_settings
-from receiver.core.settings import load_consume_settings, warn_of_weak_tls
+from receiver.core.settings import load_consume_settings
 from receiver.core.setup.patches import check_patches
 
 if TYPE_CHECKING:

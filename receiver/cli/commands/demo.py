@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Final
 from orbit.runtime.output import write_lines
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from receiver.core.command.run import EXIT_INTERRUPTED, EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.consume.demo import demo
-from receiver.core.settings import load_settings, warn_of_weak_tls
+from receiver.core.settings import load_settings
 
 if TYPE_CHECKING:
     from receiver.core.settings import Settings

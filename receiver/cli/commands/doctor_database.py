@@ -22,10 +22,11 @@ from orbit.sdk import OrbitClient
 from receiver import features
 from receiver.core.command.check import Check, CheckState
 from receiver.core.command.collations import check_collations
+from receiver.core.config.tls import describe_weak_tls
 from receiver.core.fatal_errors import expected_errors, explain_error
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.retention.requirements import advice_to_grant
-from receiver.core.settings import DEFAULT_NAME, describe_weak_tls
+from receiver.core.settings import DEFAULT_NAME
 from receiver.core.setup import StartRefused, advice
 from receiver.core.setup.binding import BindingRefused, check_binding
 from receiver.core.setup.patches import require_write_guards

@@ -19,11 +19,12 @@ from receiver.core.command.run import (
     read_settings,
     run_or_exit,
 )
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.explanations import explain_error
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.records.migrate import migrate
 from receiver.core.restore.gap import end_empty, read_reports
-from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
+from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings
 from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.core.setup.node import check_node
 from receiver.core.setup.subscribe import find_first_closed, list_other_receivers, subscribe, window_advice

@@ -5,9 +5,10 @@ from __future__ import annotations
 from orbit.runtime.output import write_lines
 from receiver import features
 from receiver.core.command.run import EXIT_FAILURE, exit_on_error, print_stderr, read_settings, run_or_exit
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.records.migrate import STEPS
 from receiver.core.records.migrate import migrate as run_steps
-from receiver.core.settings import load_dsn, warn_of_weak_tls
+from receiver.core.settings import load_dsn
 
 
 def migrate(*, check: bool) -> None:
@@ -24,7 +25,7 @@ def migrate(*, check: bool) -> None:
             for feature in features.installed():
                 feature.migrate(check=check)
     if not steps:
-        print_stderr("nothing to do: the tables have the version of this receiver")
+        print_stderr("the receiver's tables are up to date")
     if check and steps:
         write_lines(f"missing_steps={len(steps)}")
         raise SystemExit(EXIT_FAILURE)

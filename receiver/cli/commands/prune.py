@@ -37,6 +37,7 @@ from receiver.core.command.run import (
     read_settings,
     run_or_exit,
 )
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.records.access import RowReader
 from receiver.core.records.outbox.earlier_tasks import note_pruning
 from receiver.core.records.outbox.pruning import remove_entries
@@ -60,7 +61,6 @@ from receiver.core.settings import (
     check_orbit_is_named,
     load_prune_dsn,
     load_settings,
-    warn_of_weak_tls,
 )
 from receiver.core.setup.names import read_names
 from receiver.core.setup.node import check_node

@@ -12,9 +12,10 @@ from orbit.runtime.output import write_lines
 from orbit.terminal.progress import progress
 from receiver.core.command.inspection import resolve_task_id
 from receiver.core.command.run import EXIT_FAILURE, print_stderr, with_settings
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.repair.verify.rebuild import rebuild_views
-from receiver.core.settings import load_dsn, warn_of_weak_tls
+from receiver.core.settings import load_dsn
 from receiver.core.setup.startup import check_essentials
 
 if TYPE_CHECKING:

@@ -35,6 +35,7 @@ from receiver.core.command.run import (
     read_subscribed_settings,
     run_or_exit,
 )
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.handler.function import is_handler_named
 from receiver.core.restore.adoption import ADOPTED_SOURCES
@@ -43,7 +44,7 @@ from receiver.core.restore.gap import NO_TASK, count_unstored, may_be_removed
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.restore.replay import ReplayCounts, ReplaySelection, open_replay
 from receiver.core.restore.unhandled import BUDGET_S, UnhandledReplay
-from receiver.core.settings import is_import_name, warn_of_weak_tls
+from receiver.core.settings import is_import_name
 from receiver.core.setup import last_handler
 from receiver.core.setup.admission import Admission
 from receiver.core.setup.binding import BindingRefused, bind, check_binding

@@ -25,6 +25,7 @@ from orbit.sdk.usercode.exceptions import traceback_text, wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.core.command.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.records import state
@@ -37,7 +38,7 @@ from receiver.core.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
 from receiver.core.repair.reprocess.tables import check_write
 from receiver.core.repair.reprocess.writers import require_current_name, require_only_writer
 from receiver.core.repair.verify.reading import TableReader
-from receiver.core.settings import load_batch_size, load_call_timeout, load_mistakes, load_settings, warn_of_weak_tls
+from receiver.core.settings import load_batch_size, load_call_timeout, load_mistakes, load_settings
 from receiver.core.setup.patches import require_write_guards
 from receiver.core.setup.startup import check_essentials
 from receiver.core.setup.tables import ALL_TABLES, check_tables

@@ -25,6 +25,7 @@ from receiver.core.command.run import (
     read_subscribed_settings,
     run_or_exit,
 )
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.records.fence import is_paused
 from receiver.core.records.outbox.rows import Outbox
@@ -34,7 +35,7 @@ from receiver.core.repair.verify.reading import TableReader
 from receiver.core.repair.verify.rules import Fault, Problem, Scope
 from receiver.core.restore.gap import MissedKind, find_missed
 from receiver.core.restore.loss import LossCheck
-from receiver.core.settings import load_dsn, warn_of_weak_tls
+from receiver.core.settings import load_dsn
 from receiver.core.setup.senders import Senders, describe_other_senders
 from receiver.core.setup.tables import check_tables_of
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import NotCommitted
 from orbit.runtime.logs import get_logger
+from receiver.core.config.connections import CONNECTIONS_VARIABLE, MIN_CONNECTIONS
 from receiver.core.records.access import sql
 from receiver.core.records.state import CALL_TIMEOUT_S
-from receiver.core.settings import CONNECTIONS_VARIABLE, MIN_CONNECTIONS
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane

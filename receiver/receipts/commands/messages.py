@@ -15,9 +15,10 @@ from orbit.terminal.lines import word
 from orbit.terminal.printer import Printer
 from receiver.core.command.pruning import ACCOUNT_ADVICE
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, read_settings, run_or_exit
+from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.repair import RepairRefused
-from receiver.core.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load_dsn, load_prune_dsn, warn_of_weak_tls
+from receiver.core.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load_dsn, load_prune_dsn
 from receiver.receipts.message_search import Lookup, MessageSearch, parse_lookups, search_messages
 from receiver.receipts.retention.databases import other_aliases, remove_messages_in
 from receiver.receipts.retention.messages import OldMessages

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from receiver.core.settings import SETTINGS_ERRORS, describe_weak_tls, load_consume_settings, load_dsn, load_settings
+from receiver.core.config.tls import describe_weak_tls
+from receiver.core.settings import SETTINGS_ERRORS, load_consume_settings, load_dsn, load_settings
 
 QUEUE = "a" * 32
 SUBSCRIPTION = "b" * 32

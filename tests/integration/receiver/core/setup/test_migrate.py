@@ -43,7 +43,7 @@ async def old(receiver_dsns: ReceiverDSNs) -> ReceiverDSNs:
     return receiver_dsns
 
 
-NOTHING = "nothing to do: the tables have the version of this receiver"
+NOTHING = "the receiver's tables are up to date"
 
 
 async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, old: ReceiverDSNs) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from receiver.core.settings import count_node_connections
+from receiver.core.config.connections import count_node_connections
 from receiver.core.setup.connections import advice_for_limit
 
 
