@@ -64,8 +64,8 @@ class TaskTransaction:
         autoflush(self._sessions)
         return fetch_rows(self.connection, statement, parameters)
 
-    def lock(self, name: str) -> None:
-        self.connection.exec_driver_sql(locks.lock_rows(locks.rows_of(name)))
+    def lock(self, name: str, *more: str) -> None:
+        self.connection.exec_driver_sql(locks.lock_rows(locks.rows_of(name, *more)))
 
     @contextmanager
     def join(self, factory: Callable[[], Session]) -> Iterator[Session]:
@@ -125,8 +125,8 @@ class AsyncTaskTransaction:
     ) -> Coroutine[Any, Any, list[tuple[Any, ...]]]:
         return self._spawn(partial(self._blocking.fetch, statement, parameters))
 
-    def lock(self, name: str) -> Coroutine[Any, Any, None]:
-        return self._spawn(partial(self._blocking.lock, name))
+    def lock(self, name: str, *more: str) -> Coroutine[Any, Any, None]:
+        return self._spawn(partial(self._blocking.lock, name, *more))
 
     @asynccontextmanager
     async def join(self, factory: Callable[[], AsyncSession]) -> AsyncIterator[AsyncSession]:

@@ -125,6 +125,7 @@ class EventConsumer:
         self._lease_table = LeaseTable(concurrency, prefetch, renew_s)
         if isinstance(handler, SetHandler):
             self._lease_table.wanted, self._lease_table.in_order = handler.capacity, handler.in_order
+            handler.watch_capacity(self._changes.notify)
         self._dispatcher = Dispatcher(
             self._lease_table, handler, self._changes.notify, self.pause, subscription_id=subscription_id
         )

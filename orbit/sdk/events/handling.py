@@ -104,8 +104,9 @@ class SetHandler(NamedTuple):
     """`handle` gets up to `size` deliveries, and ends each as soon as it can. Those that it leaves have failed.
 
     No more arrive while the consumer holds `held_bytes` of events, or as many as `capacity` returns. That is asked
-    whenever deliveries have arrived or ended. Their ACKs go in batches. `on_renewed` gets the id and the new deadline,
-    on the lease clock, of a delivery whose lease was renewed.
+    whenever deliveries have arrived or ended, and at each call of the function that `watch_capacity` has got. Their
+    ACKs go in batches. `on_renewed` gets the id and the new deadline, on the lease clock, of a delivery whose lease was
+    renewed.
 
     With `in_order`, deliveries come in the order in which Orbit has recorded them, except for those that are `delayed`,
     and other such consumers stand by while this one holds any. Once `handle` has released one without a delay, it must
@@ -119,6 +120,7 @@ class SetHandler(NamedTuple):
     on_renewed: Callable[[str, float], object] = lambda *_: None
     in_order: bool = False
     on_rewound: Callable[[], object] = lambda: None
+    watch_capacity: Callable[[Callable[[], object]], object] = lambda _: None
 
 
 def check(handler: object) -> None:

@@ -89,6 +89,7 @@ async def open_event_path(
             on_renewed=delivery_handler.renew,
             in_order=settings.in_order,
             on_rewound=queue.rewound,
+            watch_capacity=queue.watch_capacity,
         ),
         concurrency=_max_in_flight(settings.handler),
         prefetch=0,

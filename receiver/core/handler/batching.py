@@ -26,12 +26,15 @@ _MAX_TABLES: Final = 1000
 class CallRecorder:
     """Its methods raise StatementFailed to have the call repeated. `profiles` has one for each of its events."""
 
-    def __init__(self, transaction: Transaction, turn: Turn, profiles: Sequence[CallProfile]) -> None:
+    def __init__(
+        self, transaction: Transaction, turn: Turn, profiles: Sequence[CallProfile], *, is_batch_function: bool
+    ) -> None:
+        self._is_batch_function = is_batch_function
         self._transaction = transaction
         self._turn = turn
-        self._event_count = len(profiles)
         self._profiles = list({id(profile): profile for profile in profiles}.values())
         self._names: frozenset[int] = frozenset()
+        """Those of the locks with which the call has begun."""
         self._tables: set[str] = set()
         self._has_left_batch = self._has_begun = False
 
@@ -54,23 +57,22 @@ class CallRecorder:
             for profile in self._profiles:
                 profile.is_unnamed = not self._names
 
+    @property
+    def _is_naming(self) -> bool:
+        """Later calls begin at a call's first lock. But a batch function can lock once for each of its events."""
+        return not self._has_begun and (self._is_batch_function or not self._names)
+
+    def may_lock(self, names: frozenset[int]) -> bool:
+        """Return false for a further name of a named call, which a later call may have got meanwhile."""
+        return self._is_naming or not self._names or names <= self._names
+
     def note_lock(self, names: frozenset[int]) -> None:
         self.leave_batch()
-        for profile in self._profiles:
-            profile.has_several_names |= self._event_count == 1 and bool(self._names) and not names <= self._names
-            profile.is_unnamed &= self._has_begun
-        self._names |= names
-        self._turn.note_lock(names, is_last=self._has_one_name)
-
-    def note_lock_granted(self) -> None:
-        for profile in self._profiles:
-            profile.has_got_lock = True
-        if self._has_one_name:
-            self._turn.note_last_lock()
-
-    @property
-    def _has_one_name(self) -> bool:
-        return self._event_count == 1 and self._profiles[0].has_one_name
+        if self._is_naming:
+            self._names |= names
+            for profile in self._profiles:
+                profile.is_unnamed = False
+        self._turn.note_lock(names, is_last=not self._is_batch_function)
 
     def note_other_connection(self, *, can_wait: bool) -> bool:
         """Note a use of another connection or a cache. Return whether it must wait for the turn."""

@@ -180,7 +180,8 @@ class Handler:
         to_failure = partial(_failure_of_call, function, events[0], encryption)
         pipeline, owner = await pipeline_of(transaction), Owner(events, to_failure)
         write_check = await self._nontransactional_write_check(transaction)
-        recorder = CallRecorder(transaction, pipeline.turn, [self._profiles.of(event) for event in events])
+        profiles = [self._profiles.of(event) for event in events]
+        recorder = CallRecorder(transaction, pipeline.turn, profiles, is_batch_function=function.batch)
         if recorder.begin():
             await pipeline.flush()
         call = await begin_call(pipeline, recorder, owner, self._mistakes)

@@ -104,14 +104,14 @@ class Transaction:
         """Run a query like `execute`, and return its rows."""
         return await greenlet_spawn(self._call.fetch, statement, parameters)
 
-    async def lock(self, name: str) -> None:
-        """Wait until no other transaction has this name, in any receiver on this database, and keep it until COMMIT.
+    async def lock(self, name: str, *more: str) -> None:
+        """Wait until no other transaction has these names, in any receiver on this database. Keep them until COMMIT.
 
-        Calls run one at a time. If this is a call's first statement, it runs beside the calls with other names instead,
-        so the name must cover all that it reads and changes. Case, accents and trailing blanks are ignored. It is no
-        context manager, so call it without `with`.
+        Calls run one at a time. If this is a call's first statement, it runs beside the calls with other names instead.
+        The names must then cover all that it reads and changes, and it cannot add one later. Case, accents and trailing
+        blanks are ignored. It is no context manager, so call it without `with`.
         """
-        await greenlet_spawn(self._call.dbapi.lock, name)
+        await greenlet_spawn(self._call.dbapi.lock, name, *more)
 
 
 class SyncTransaction:
@@ -170,11 +170,12 @@ class SyncTransaction:
         """See `Transaction.fetch`."""
         return (self._async_transaction or self._call).fetch(statement, parameters)
 
-    def lock(self, name: str) -> None:
+    def lock(self, name: str, *more: str) -> None:
         """See `Transaction.lock`."""
         if transaction := self._async_transaction:
-            return cast("None", transaction.lock(name))  # a coroutine, for the async function that has this object
-        self._call.dbapi.lock(name)
+            # This is a coroutine, for the async function that has this object.
+            return cast("None", transaction.lock(name, *more))
+        self._call.dbapi.lock(name, *more)
         return None
 
 

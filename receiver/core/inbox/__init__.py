@@ -14,12 +14,13 @@ pending           no I/O: which of the waiting events form the next batch, so th
 line              no I/O: the order in which calls take effect
 waiting           no I/O: the events that wait in one order
 batch             no I/O: the events of one transaction
-aside             no I/O: how much time the events get that have stepped aside, and which types of task hang
+aside             no I/O: when events step aside, and how much time they get then
 lag               no I/O: how long events wait, and for which type of task
 lookups           which events are discarded or stored, and need no call
 sizing            no I/O: how many events share a transaction
 capacity          no I/O: how many deliveries the receiver holds
 decision          no I/O: what becomes of an event after a try
+failures          what a failed transaction means for each event, and its log lines
 health            whether the database works, and which COMMITs got no answer
 clock             which of the two clocks is for what
 outcome, record   no I/O: the possible outcomes, and the rows of an event

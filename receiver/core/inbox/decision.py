@@ -4,7 +4,7 @@ There is no I/O and no clock here. An event is only tried again within its lease
 goes back to Orbit and waits there, where it takes no room from other events.
 
 A release with a delay lets later events overtake. So an event in the line only gets one if it was refused, or if its
-own call has failed or is blocked.
+own call has failed or stays blocked.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ LONGEST_DELAY_S: Final = 4 * 3600.0
 LONGEST_LOCK_DELAY_S: Final = 16.0
 """A blocked event is at most so late once its row is free. Each try before that takes a connection for 2 s."""
 
+_LOCK_ERRORS: Final = frozenset({LOCK_WAIT_TIMEOUT, LOCK_NOWAIT})
 _SHORTEST_DELAY_S: Final = 0.001
 _BACKOFF_S: Final = {
     Kind.RETRY: (0.05, 1.0),
@@ -61,7 +62,8 @@ class TryResult(NamedTuple):
     - 1 or more: a call was running for so many events, and this was one of them.
 
     `has_later_event` is true if a later event of the same task waits in the queue. `reached_handler` is true if the
-    transaction has made any call, so that the database had worked until then.
+    transaction has made any call, so that the database had worked until then. With `keeps_position`, a blocked event
+    is tried again here, while the later ones wait.
     """
 
     verdict: Applied | Exception
@@ -69,6 +71,7 @@ class TryResult(NamedTuple):
     suspect: int | None = None
     has_later_event: bool = False
     reached_handler: bool = False
+    keeps_position: bool = False
 
     @property
     def is_batch_failure(self) -> bool:
@@ -98,6 +101,8 @@ class RetryState:
     cannot wait in Orbit.
     """
     tries: int = 0
+    blocked_tries: int = 0
+    """Those of them that have waited in vain for a lock."""
     started: bool = False
     """Whether any try has reached the database."""
     in_doubt: bool = False
@@ -121,6 +126,7 @@ class RetryState:
         if result.is_batch_failure or isinstance(failure, QueueTimeout | Rescheduled):
             return None
         self.tries += 1
+        self.blocked_tries += failure.errno in _LOCK_ERRORS
         self.in_doubt |= isinstance(failure, CommitUnconfirmed)
         self.started |= isinstance(failure, CommitUnconfirmed) or failure.stage is not Stage.OPENING
         return failure
@@ -181,7 +187,7 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
     verdict = result.verdict
     if isinstance(verdict, Applied):
         return Acknowledge(verdict)
-    if isinstance(verdict, TypeHangs) or _is_blocked(state, result):
+    if isinstance(verdict, TypeHangs) or (is_blocked(state, result) and not result.keeps_position):
         # This release uses no attempt, so the delay grows with the number of leases instead, unless those had no try.
         delay_s = min(retry_delay(state.epoch if state.low_priority else 1), LONGEST_LOCK_DELAY_S)
         return Release(Outcome.UNAVAILABLE, verdict, uses_attempt=False, delay_s=delay_s)
@@ -219,8 +225,8 @@ def retry_delay(attempt: int) -> float:
     return backoff(attempt - 1, 1.0, LONGEST_DELAY_S, factor=4.0)
 
 
-def _is_blocked(state: RetryState, result: TryResult) -> bool:
-    """Whether the event is blocked by another transaction's lock, and should wait in Orbit instead of in the queue."""
+def is_blocked(state: RetryState, result: TryResult) -> bool:
+    """Whether the event is blocked by another transaction's lock, and can wait in Orbit instead of in the queue."""
     failure = result.verdict
     is_only_suspect = result.suspect == 1 or result.batch_size == 1
     if not isinstance(failure, NotCommitted) or not is_only_suspect:
@@ -234,7 +240,7 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
             return False
     elif result.has_later_event:  # a release would let that overtake
         return False
-    return failure.errno in {LOCK_WAIT_TIMEOUT, LOCK_NOWAIT}
+    return failure.errno in _LOCK_ERRORS
 
 
 def _smaller_batch(state: RetryState, result: TryResult) -> int:
@@ -256,7 +262,7 @@ def _after_database_failure(
 ) -> Decision:
     if failure.kind is Kind.DATA or conditions.forbid_retry(state):
         return _give_up(state, failure, conditions)
-    keeps_breaking = failure.kind is Kind.RECONNECT and state.tries >= CONNECTION_TRIES
+    keeps_breaking = failure.kind is Kind.RECONNECT and state.tries - state.blocked_tries >= CONNECTION_TRIES
     # A database that works until the handler is called has no outage. A watchdog, for example, ends only those sessions
     # that are idle during a slow call. So the event backs off like one whose handler fails, once it has failed alone.
     may_be_call = keeps_breaking and result.reached_handler and not state.in_doubt

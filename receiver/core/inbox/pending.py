@@ -114,9 +114,14 @@ class Pending:
         self._admit_retries(now)
         if not self.line:
             return []
-        busy_families = {family_of(entry.event) for entry in chain(self.without_call, *others)}
+        busy_families = {family_of(entry.event) for entry in chain(self.without_call, self._resting(), *others)}
         place = self.line.open_next(busy_families, now)
         return [] if place is None else place.entries
+
+    def _resting(self) -> list[Entry]:
+        """Return the blocked named entries that may not be tried now. They take turns in one transaction."""
+        blocked = [entry for entry in self.parked if entry.is_blocked]
+        return sorted(blocked, key=lambda entry: (entry.place is None, entry.not_before))[1:]
 
     def _admit_retries(self, now: float) -> None:
         """They join one by one while they fail, and otherwise a batch at a time."""

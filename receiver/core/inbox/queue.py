@@ -3,7 +3,7 @@
 A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision.
 
 `pending` chooses the events of each transaction. Those that need a call take effect in the order of their arrival. One
-only *steps aside* if it is refused, or if its own call fails or is *blocked*, as by a row that a nightly job has
+only *steps aside* if it is refused, or if its own call fails or stays *blocked*, as by a row that a nightly job has
 locked. It is then released with a delay, so that it waits in Orbit and holds up nothing here.
 
 A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
@@ -15,20 +15,21 @@ Times are those of the lease clock, except for a transaction's deadline, which i
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import time
 from collections.abc import Callable
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Self
 
 from orbit.error_numbers import DEADLOCK
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
 from orbit.mysql.group_commit import GroupTally
 from orbit.runtime import lease_clock
-from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.progress import idle, watched
-from receiver.core.inbox.aside import CircuitBreaker, HandOvers
+from receiver.core.inbox import failures
+from receiver.core.inbox.aside import CircuitBreaker, HandOvers, LockPatience
 from receiver.core.inbox.attempts import ATTEMPTS
 from receiver.core.inbox.batch import LIMITS
 from receiver.core.inbox.calls.rescheduled import NO_TURN, Rescheduled
@@ -45,13 +46,14 @@ from receiver.core.inbox.decision import (
     TryResult,
     TypeHangs,
     decide,
+    is_blocked,
     verdict_of,
 )
 from receiver.core.inbox.entry import Caller, Entry
 from receiver.core.inbox.health import Health
 from receiver.core.inbox.lag import OTHER_SESSION, Lag, LagCause, LagMeter
 from receiver.core.inbox.lookups import FindDiscarded, mark_discarded, mark_stored
-from receiver.core.inbox.outcome import Applied, Discarded, EventRefused, Outcome, failure_log_fields
+from receiver.core.inbox.outcome import Applied, Discarded
 from receiver.core.inbox.pending import Pending
 from receiver.core.inbox.sizing import BatchSizer
 from receiver.core.inbox.store import STORE_TIMEOUT_S
@@ -62,11 +64,6 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.core.inbox.clock import LeaseClock
     from receiver.core.inbox.store import Store, Verdict
-
-_DEADLOCK_ADVICE: Final = "if your application gets error 1213 on the handler's rows, set RECEIVER_BATCH_SIZE=1"
-
-_LOGGER: Final = "receiver.inbox.queue"  # users' filters know this name
-_log: Final = get_logger(_LOGGER)
 
 
 class InboxQueue:
@@ -123,7 +120,9 @@ class InboxQueue:
         self._capacity = Capacity(self._transactions)
         self._breaker = CircuitBreaker()
         self._hand_overs = HandOvers()
+        self._patience = LockPatience()
         self._lag = LagMeter()
+        self._on_parked: Callable[[], object] = lambda: None
         self._low_priority: set[Entry] = set()
         """Only those that are leased from Orbit."""
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
@@ -153,6 +152,10 @@ class InboxQueue:
         """
         deliveries = self._capacity.deliveries
         return deliveries + min(len(self._low_priority), deliveries) + len(self._pending.parked)
+
+    def watch_capacity(self, on_change: Callable[[], object]) -> None:
+        """Call `on_change` when entries are parked, which raises the capacity although none arrives or ends."""
+        self._on_parked = on_change
 
     def read_lag(self) -> Lag | None:
         """Return how long the oldest result in the line has waited, and what has lately taken the most time."""
@@ -373,34 +376,11 @@ class InboxQueue:
 
     def _on_batch_failed(self, batch: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
         if isinstance(error, CommitUnconfirmed):
-            fields = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
-            rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in batch]
-            log_each(_LOGGER, "warning", "commit unconfirmed", rows)
+            failures.log_unconfirmed(batch, error)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK and calls is not None:
-            self._on_deadlock(batch)
-        suspects = set() if calls is None else {event.event_id for event in calls.current}
-        waiting_task_ids = {entry.event.task_id for entry in self._pending.without_call}
-        results = [
-            TryResult(
-                error,
-                batch_size=len(batch),
-                suspect=_count_fellow_suspects(entry, suspects),
-                has_later_event=entry.event.task_id in waiting_task_ids,
-                reached_handler=calls is not None and bool(calls.durations),
-            )
-            for entry in batch
-        ]
-        self._decide(batch, results)
+            failures.note_deadlock(self._sizer, batch, self._running.values())
+        self._decide(batch, failures.results_of(batch, calls, error, self._pending.without_call))
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
-
-    def _on_deadlock(self, victim: list[Entry]) -> None:
-        before = self._sizer.deadlock_limit.events
-        self._sizer.deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
-        if (after := self._sizer.deadlock_limit.events) < before:
-            # Single events deadlock whatever the batch size is. The winner is still running, if it is one of ours.
-            had_batch = any(len(batch) > 1 for batch in (victim, *self._running.values()))
-            advice = {"todo": _DEADLOCK_ADVICE} if had_batch else {}
-            _log.warning("smaller batches after a deadlock", batch_size=after, **advice)
 
     def _expire_waiting_entries(self) -> None:
         """Release the entries whose next try may no longer begin."""
@@ -430,8 +410,8 @@ class InboxQueue:
         to_retry: list[Entry] = []
         final: dict[tuple[Caller, FinalDecision], list[Entry]] = {}
         for entry, result in zip(entries, results, strict=True):
-            failure = None if isinstance(result.verdict, Applied) else self._record_failure(entry, result)
-            decision = decide(entry, result, conditions)
+            failure = None if isinstance(result.verdict, Applied) else failures.record(self.health, entry, result)
+            decision = decide(entry, self._with_patience(entry, result, conditions.now), conditions)
             entry.sent = isinstance(decision, Acknowledge)
             is_undecided = result.is_batch_failure or isinstance(result.verdict, QueueTimeout | Rescheduled)
             if entry.low_priority and not (entry.is_in_line or is_undecided):
@@ -442,8 +422,16 @@ class InboxQueue:
             else:
                 final.setdefault((entry.caller, decision), []).append(entry)
         self._pending.put_back(to_retry)
+        if not self._pending.parked.isdisjoint(to_retry):
+            self._on_parked()
         self._conclude(final)
         self._give_up_waiting([entry for entry in to_retry if entry.caller.has_left])
+
+    def _with_patience(self, entry: Entry, result: TryResult, now: float) -> TryResult:
+        if self.in_order and entry.is_in_line and is_blocked(entry, result):
+            return result._replace(keeps_position=self._patience.keeps_position(entry, now))
+        entry.blocked_since = math.inf
+        return result
 
     def _prepare_retry(
         self, entry: Entry, decision: TryAgain, failure: CommitUnconfirmed | NotCommitted | None
@@ -457,9 +445,8 @@ class InboxQueue:
         if failure is None:
             self.tally.alone_after_group += int(decision.largest_batch == 1)
         else:
-            entry.names = None  # it may have failed before it had named all
             entry.schedule(self.clock.now(), decision.delay_s)
-            _log_retry(entry, failure, decision.delay_s)
+            failures.log_retry(entry, failure, decision.delay_s)
 
     def _conclude(self, final: dict[tuple[Caller, FinalDecision], list[Entry]]) -> None:
         given_back: list[Entry] = []
@@ -477,35 +464,3 @@ class InboxQueue:
             self._pending.line.revoke_behind(given_back)
             self._start_soon()
         self._pending.remove([entry for decided in final.values() for entry in decided])
-
-    def _record_failure(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
-        failure = entry.count_failure(result)
-        # Once an event is in doubt, each further failure of the database counts as an unconfirmed COMMIT, even if
-        # `failure` is None: the earlier COMMIT may still be stalled, and hold the row locks for which this try has
-        # waited in vain. But a try that has reached a call was past these locks.
-        may_be_stalled = entry.in_doubt and result.suspect is None
-        if may_be_stalled and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
-            self.health.record_unconfirmed(entry.event, result.verdict)
-        elif result.suspect or (isinstance(result.verdict, EventRefused) and not result.is_batch_failure):
-            # This event's call has failed, or the event was refused, so its outcome is known.
-            self.health.record_settled([entry.event.event_id])
-        return failure
-
-
-def _count_fellow_suspects(entry: Entry, suspects: set[str]) -> int | None:
-    if not suspects:
-        return None
-    return len(suspects) if entry.event.event_id in suspects else 0
-
-
-def _log_retry(entry: Entry, failure: CommitUnconfirmed | NotCommitted, delay_s: float) -> None:
-    outcome = Outcome.UNCONFIRMED if entry.in_doubt else Outcome.UNAVAILABLE
-    row = {
-        "event_id": entry.event.event_id,
-        "outcome": str(outcome),
-        "tries": entry.tries,
-        **failure_log_fields(failure),
-    }
-    # A lost connection says nothing about the event. If the database is unavailable, another line says so once.
-    level = "debug" if failure.kind is Kind.RECONNECT and not entry.in_doubt else "warning"
-    log_each(_LOGGER, level, "trying event again", [row | {"delay_s": round(delay_s, 3)}])

@@ -152,7 +152,7 @@ def _missing_events_problem(count: int, *, has_refused: bool) -> Problem:
         source="database",
         title=f"Acknowledged events are missing: at least {count:,}",
         advice="The database went back to an earlier state. A receiver with a handler that has started since takes no"
-        " new results until these are replayed, or given up with `receiver dismiss --missing`."
+        " new results until a replay has tried these, or you give them up with `receiver dismiss --missing`."
         " For a replay, make sure that your handler's tables went back too,"
         " because it is called again, and that no backup is still being loaded."
         f"{_REFUSED_IN_REPLAY_ADVICE if has_refused else ''} Then run:",

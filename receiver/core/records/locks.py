@@ -38,12 +38,14 @@ def fold(name: str) -> str:
     return "".join(part for part in decomposed if not unicodedata.combining(part)).translate(_UNDECOMPOSED).rstrip()
 
 
-def rows_of(name: str) -> frozenset[int]:
-    """Return the numbers of the rows that stand for a name. Raises TypeError unless it is a string."""
-    if not isinstance(name, str):
-        raise TypeError(f"lock() takes a name as a string, not {type(name).__name__}")
+def rows_of(*names: str) -> frozenset[int]:
+    """Return the numbers of the rows that stand for these names. Raises TypeError unless they are strings."""
+    for name in names:
+        if not isinstance(name, str):
+            raise TypeError(f"lock() takes a name as a string, not {type(name).__name__}")
     # Processes of 0.14.0 only lock the row of the name as it is spelt.
-    return frozenset(zlib.crc32(form.encode(errors="surrogatepass")) % ROWS for form in (fold(name), name))
+    forms = [*map(fold, names), *names]
+    return frozenset(zlib.crc32(form.encode(errors="surrogatepass")) % ROWS for form in forms)
 
 
 def lock_rows(rows: Iterable[int]) -> str:

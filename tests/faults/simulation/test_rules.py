@@ -30,9 +30,38 @@ def longest_latency_s(history, results):
     return max(history.latencies_s[result.event_id] for result in results)
 
 
-def test_a_blocked_result_holds_up_the_others_for_one_wait():
+@pytest.mark.parametrize("locked_s", [3.5, 10, 28])
+@pytest.mark.parametrize(("function", "names"), [(READING, []), (QUEUEING, []), (BATCH, []), (NAMED, [0])])
+def test_a_short_lock_changes_no_order(function, names, locked_s):
+    results = [Result(task, function, at=1, rows=[0], names=names) for task in range(20)]
+    history = run(results, [Fault(Trouble.LOCKED_ROWS, lasts_s=locked_s, rows=[0])])
+    assert list(history.acknowledged_at) == [result.event_id for result in results]
+
+
+def test_a_lock_that_lasts_holds_up_the_others_only_once():
+    locked = [Result(1000 + row, at=1 + 30 * row, rows=[row]) for row in range(6)]
+    good = [Result(task, at=1 + task) for task in range(200)]
+    history = run([*locked, *good], [Fault(Trouble.LOCKED_ROWS, lasts_s=300, rows=range(6))])
+    assert longest_latency_s(history, good) < 38
+    assert longest_latency_s(history, good[40:]) < 5
+
+
+@pytest.mark.parametrize("rows", [1, 12, pytest.param(60, marks=pytest.mark.long)])
+def test_results_with_one_name_keep_their_order_however_long_their_row_is_locked(rows):
+    locked = [Result(1000 + n, NAMED, at=1, rows=[n % rows], names=[n % rows]) for n in range(3 * rows)]
+    good = [Result(task, NAMED, at=10 + rows + task, names=[100]) for task in range(100)]
+    history = run([*locked, *good], [Fault(Trouble.LOCKED_ROWS, lasts_s=200, rows=range(rows))])
+    stored = list(history.acknowledged_at)
+    for row in range(rows):
+        assert sorted(ids := [result.event_id for result in locked[row::rows]], key=stored.index) == ids
+    assert longest_latency_s(history, good) < 1
+    assert longest_latency_s(history, locked) < 205
+
+
+def test_a_blocked_result_steps_aside_at_once_if_any_order_is_accepted():
     results = [Result(task, at=1) for task in range(100)]
-    history = run([Result(1000, at=1, rows=[0]), *results], [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=[0])])
+    faults = [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=[0])]
+    history = run([Result(1000, at=1, rows=[0]), *results], faults, any_order=True)
     assert longest_latency_s(history, results) < 3
 
 
@@ -62,9 +91,9 @@ def seconds_in_calls(history, results, since, until):
 @pytest.mark.long
 def test_blocked_retries_take_a_quarter_of_the_time_while_others_wait():
     locked = [Result(9000 + row, READING, at=1, rows=[row]) for row in range(12)]
-    good = [Result(task, READING, at=40 + task / 20) for task in range(2000)]
-    history = run(locked + good, [Fault(Trouble.LOCKED_ROWS, lasts_s=160, rows=range(12))])
-    assert 0 < seconds_in_calls(history, locked, 40, 140) <= 25 + 2
+    good = [Result(task, READING, at=70 + task / 20) for task in range(2000)]
+    history = run(locked + good, [Fault(Trouble.LOCKED_ROWS, lasts_s=190, rows=range(12))])
+    assert 0 < seconds_in_calls(history, locked, 70, 170) <= 25 + 2
     assert longest_latency_s(history, good) < 3
     assert {history.calls[result.event_id] for result in good} == {1}
 

@@ -40,14 +40,14 @@ class Functions:
     async def invoke(self, transaction, events, waiting):
         results = [self._history.results[event.event_id] for event in events]
         function, flaws, pipeline = results[0].function, [result.flaw for result in results], transaction.pipeline
-        recorder = CallRecorder(transaction, pipeline.turn, [self.profile_of(event) for event in events])
+        profiles = [self.profile_of(event) for event in events]
+        recorder = CallRecorder(transaction, pipeline.turn, profiles, is_batch_function=function.batch)
         recorder.begin()
         self._history.calls.update(event.event_id for event in events)
         self._history.note(transaction.session.name, "calls", function.name, *(event.event_id for event in events))
-        for name in _names_of(results):
-            recorder.note_lock(frozenset([name]))
-            await pipeline.send([], events, name=name)
-            recorder.note_lock_granted()
+        if names := _names_of(results):
+            recorder.note_lock(frozenset(names))
+            await pipeline.send([], events, names=names)
         await asyncio.sleep(function.call_s + sum(result.extra_s for result in results))
         steps = [step for result in results for step in _steps(result)]
         recorder.note_statement()
@@ -122,7 +122,7 @@ class Pipeline:
         if is_first:
             self.bulk_s = self.turn.clock.now() - self.first_sent_at
 
-    def _waits(self, name):
+    def _waits(self, names):
         turn = self.turn
 
         async def take_turn(session):
@@ -133,15 +133,14 @@ class Pipeline:
             turn.clock.start()
 
         waits = [take_turn] if turn.is_due else []
-        if name is not None:
-            waits.append(lambda session: session.lock(("state", name)))
+        waits += [lambda session, name=name: session.lock(("state", name)) for name in sorted(names)]
         if waits:
             turn.clock.stop()
         return waits and [*waits, end_wait]
 
-    async def send(self, steps, events, *, name=None):
+    async def send(self, steps, events, *, names=()):
         await self.turn.wait_to_send()
-        queued, self.queued, waits = self.queued, [], self._waits(name)
+        queued, self.queued, waits = self.queued, [], self._waits(names)
         if self.first_sent_at is None and (queued or steps):
             self.first_sent_at = self.turn.clock.now()
         try:
@@ -156,6 +155,7 @@ class Pipeline:
     def _note_failure(self, error, events):
         if not error.kind.is_transient:
             raise HandlerFailed(events[0].event_id, "OperationalError", "", error.errno) from None
+        history = self._transaction.session.database.history
         is_blocked = error.errno == LOCK_WAIT_TIMEOUT and not self.turn.clock.is_stopped
-        if is_blocked or error.kind is Kind.RECONNECT:
-            self._transaction.session.database.history.troubled.update(event.event_id for event in events)
+        if (is_blocked and not self.turn.is_named) or error.kind is Kind.RECONNECT:
+            history.troubled.update(event.event_id for event in events)

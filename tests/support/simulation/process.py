@@ -51,6 +51,7 @@ class Process:
             clock=clock,
             jitter=self._history.random.random,
         )
+        self._queue.watch_capacity(subscription.wake)
         self._handler = DeliveryHandler(
             self._queue, Tally(), self._keep, name=name, subscription_id="simulated", is_renewed=scenario.has_functions
         )

@@ -173,13 +173,11 @@ def _reading(function):
 
 
 def _with_names(random, results):
-    """All calls of a function name as many locks, but a few name none."""
+    """Most calls of a function name as many locks, but a few name none, or two."""
     names = range(random.choice([2, 3, 20]))
-    count = {result.function: random.choice([0, 1, 1, 1, 2]) for result in results if result.function}
-    return [
-        replace(result, names=random.sample(names, count.get(result.function, 0) * (random.random() < 0.9)))
-        for result in results
-    ]
+    usual = {result.function: random.choice([0, 1, 1, 1, 2]) for result in results if result.function}
+    counts = [random.choice([*[usual[result.function]] * 8, 0, 2]) if result.function else 0 for result in results]
+    return [replace(result, names=random.sample(names, count)) for result, count in zip(results, counts, strict=True)]
 
 
 def _draw_results(random, rows):

@@ -44,6 +44,10 @@ if TYPE_CHECKING:
 
     _Sent: TypeAlias = tuple[list[Result], list[Savepoint]]
 
+_FURTHER_NAME: Final = (
+    "a further name is refused, because later calls have begun since the first lock(), and one may have that name."
+    " Pass all names to the first one, as in transaction.lock(a, b). Or remove that one, so that the call runs alone"
+)
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
 
 OPEN_SAVEPOINTS: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver_savepoints", default=())
@@ -162,10 +166,10 @@ class GuardedConnection(PoolProxiedConnection):
         # The call had ended, either before this statement or while it was waiting for its turn.
         return self.refuse_late_use()
 
-    def lock(self, name: str) -> None:
-        """Wait for a name of `transaction.lock`. Call it like `send`."""
-        names = locks.rows_of(name)
-        self.send([Outgoing(locks.lock_rows(names), names=names)])
+    def lock(self, *names: str) -> None:
+        """Wait for the names of `transaction.lock`. Call it like `send`."""
+        rows = locks.rows_of(*names)
+        self.send([Outgoing(locks.lock_rows(rows), names=rows)])
 
     def use_elsewhere(self, *, may_block: bool = True) -> None:
         """Take the turn for the use of another connection or a cache. Raises like `send`.
@@ -255,9 +259,10 @@ class GuardedConnection(PoolProxiedConnection):
 
     def _record(self, recorder: CallRecorder, statement: Outgoing, code: str) -> None:
         if statement.names is not None:
+            if not recorder.may_lock(statement.names):
+                raise NotAllowed(_FURTHER_NAME)
             # A call that holds some of the user's rows is blocked like any other, so that it frees them for a while.
             statement.is_wait = not self._pipeline.turn.has_begun
-            statement.on_answer = [recorder.note_lock_granted]
             recorder.note_lock(statement.names)
             return
         if self.restrict is not None:

@@ -15,18 +15,10 @@ class CallProfile:
     """A call has done more than send writes."""
     is_unnamed: bool = False
     """The latest call that has sent a statement had named no lock first."""
-    has_got_lock: bool = False
-    has_several_names: bool = False
-    """A call has named a second lock."""
     needs_turn_first: bool = False
     """A call has used another connection at a point where it could not wait for its turn."""
     probed_tables: set[str] = field(default_factory=set)
     """The tables for which MySQL has told whether a rollback undoes the calls' writes."""
-
-    @property
-    def has_one_name(self) -> bool:
-        """Whether later calls can begin as soon as a call has named a lock, even if it still waits for that."""
-        return self.has_got_lock and not self.has_several_names
 
     @property
     def can_batch(self) -> bool:

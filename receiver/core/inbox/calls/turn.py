@@ -72,17 +72,13 @@ class Turn:
         self.has_begun = True
 
     def note_lock(self, names: frozenset[int], *, is_last: bool) -> None:
-        """Unless it `is_last`, later calls do not begin before the first statement, or `note_last_lock`."""
+        """Unless it `is_last`, later calls do not begin before the first statement."""
         if self.is_named is None:
             self.is_named = True
         self._has_all_names = is_last
         if self.is_named and not names <= self._names:
             self._names |= names
             self._must_wait = True
-
-    def note_last_lock(self) -> None:
-        self._has_all_names = True
-        self._announce_names()
 
     async def wait_to_begin(self) -> None:
         """Wait until the first call may begin. Raises StatementFailed if that takes long. Safe to cancel."""

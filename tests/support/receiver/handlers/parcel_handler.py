@@ -18,6 +18,12 @@ def track(transaction, event):
     )
 
 
+@results.on("named")
+def track_with_name(transaction, event):
+    transaction.lock(event.key.split(":")[0])
+    track(transaction, event)
+
+
 @results.on("slow")
 def track_slowly(transaction, event):
     time.sleep(float(os.environ.get("SLOW_S", "0")))

@@ -92,8 +92,9 @@ results = Router()
 @results.on("writes", "queues", "anything", "named", "transfer")
 def on_result(transaction, event):
     program = program_of(event.handler, event.key)
-    for account in program.accounts:
-        transaction.lock(Random(event.key).choice(["account", "Account", "ÁCCOUNT"]) + f" {account}")
+    if program.accounts:
+        spelling = Random(event.key).choice(["account", "Account", "ÁCCOUNT"])
+        transaction.lock(*(f"{spelling} {account}" for account in program.accounts))
     run(program, transaction.fetch, transaction.execute_later if event.handler == "queues" else transaction.execute)
     if program.fails_first and attempt_of(event.event_id) == 1:
         raise LookupError

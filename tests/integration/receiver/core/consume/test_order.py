@@ -59,6 +59,36 @@ async def test_two_receivers_apply_a_backlog_in_order(depot):
         assert await depot.until_stored(180) == {str(parcel): list(STATES) for parcel in range(60)}
 
 
+async def test_a_row_that_the_application_locks_for_some_seconds_changes_no_order(depot, receiver):
+    await depot.results("1:packed")
+    async with depot.process() as process, admin.session(receiver.dsns.admin) as application:
+        await depot.until_stored(1)
+        await application.sql("BEGIN")
+        await application.sql("SELECT * FROM parcels FOR UPDATE")
+        await depot.results("1:shipped", "1:delivered")
+        await process.logged(lambda line: line.get("errno") == 1205)
+        await application.sql("COMMIT")
+        assert await depot.until_stored(3) == {"1": list(STATES)}
+
+
+@pytest.mark.long
+async def test_blocked_results_with_a_name_keep_their_order_while_others_go_on(depot, receiver):
+    parcels = range(10)
+    await depot.results(*(f"{parcel}:packed" for parcel in parcels), kind="named")
+    async with depot.process() as process, admin.session(receiver.dsns.admin) as application:
+        await depot.until_stored(10)
+        await application.sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        await application.sql("BEGIN")
+        await application.sql("SELECT * FROM parcels FOR UPDATE")
+        await depot.results(*(f"{parcel}:{state}" for parcel in parcels for state in STATES[1:]), kind="named")
+        await depot.results("other:packed", kind="named")
+        await depot.until_stored(11)
+        await process.logged(lambda line: line.get("errno") == 1205 and line["tries"] == 3, within_s=90)
+        await application.sql("COMMIT")
+        assert await depot.until_stored(31) == {"other": ["packed"]} | {str(one): list(STATES) for one in parcels}
+    assert not any(map(message("event postponed"), process.log))
+
+
 async def test_a_receiver_that_lacks_a_type_hands_over_in_order(depot, receiver):
     await depot.results("0:packed")
     async with depot.process() as old, AsyncExitStack() as stack:

@@ -126,8 +126,7 @@ async def test_a_name_has_the_same_row_in_every_release(receiver):
 @pytest.mark.medium
 async def test_the_rows_are_bounded(receiver):
     async def lock_many(transaction, _):
-        for number in range(1200):
-            await transaction.lock(f"topic:{number} \udc80 ';" * 20)
+        await transaction.lock(*(f"topic:{number} \udc80 ';" * 20 for number in range(1200)))
 
     await store(receiver, lock_many, 1)
     assert 500 < len(await receiver.sql("SELECT name FROM receiver_state")) <= 1024

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
 from itertools import count
 
 import pytest
@@ -252,8 +253,7 @@ async def test_calls_that_take_two_names_crosswise_keep_their_order_without_a_de
     order = []
 
     async def handler(tx, event):
-        for name in "ab" if number_of(event) % 2 else "ba":
-            await tx.lock(name)
+        await tx.lock(*"ab" if number_of(event) % 2 else "ba")
         await tx.execute("DO 0")
         order.append(number_of(event))
 
@@ -261,6 +261,47 @@ async def test_calls_that_take_two_names_crosswise_keep_their_order_without_a_de
     with capture_logs() as lines:
         await asyncio.gather(*(queue.apply(event_of(number)) for number in range(30)))
     assert (order, [line for line in lines if line["log_level"] != "debug"]) == (list(range(30)), [])
+
+
+async def test_the_first_call_with_two_names_is_not_overtaken_at_either(receiver):
+    order, release = [], asyncio.Event()
+
+    async def handler(tx, event):
+        await tx.lock(*event.key)
+        if event.key == "a":
+            await release.wait()
+        order.append(event.key)
+
+    queue = receiver.queue(handler, dsn=receiver.dsns.admin, times=PATIENT, budget_s=DEADLINE_S)
+    calls = [asyncio.create_task(queue.apply(event_of(n, key=key))) for n, key in enumerate(["a", "ab", "b", "c"])]
+    await calls[-1]
+    release.set()
+    await asyncio.gather(*calls)
+    assert order == ["c", "a", "ab", "b"]
+
+
+@pytest.mark.parametrize(
+    ("steps", "batch", "is_refused"),
+    [
+        ("a b", False, True),
+        ("a read b", False, True),
+        ("a read a", False, False),
+        ("read a b", False, False),
+        ("a b read a", True, False),
+        ("a read b", True, True),
+    ],
+)
+async def test_a_further_name_is_refused_once_later_calls_may_have_begun(receiver, steps, batch, is_refused):
+    router = Router()
+
+    @router.on("any", batch=batch)
+    async def handler(tx, _):
+        for step in steps.split():
+            with suppress(ValueError):  # that must not help
+                await (tx.fetch(READ) if step == "read" else tx.lock(step))
+
+    with pytest.raises(HandlerFailed, match=r"lock\(a, b\)") if is_refused else nullcontext():
+        await receiver.queue(router, dsn=receiver.dsns.admin).apply(event_of(1, handler="any"))
 
 
 async def names_one_lock(tx, _):
