@@ -1,4 +1,7 @@
-"""One of two hosts with an embedded Orbit goes silent while it has locks. Only its own tasks wait longer than 10 s."""
+"""One of two hosts with an embedded Orbit goes silent while it has locks.
+
+Only its own tasks wait longer than 10 s. If it was applying results, the later ones wait for its leases.
+"""
 
 import asyncio
 import time
@@ -15,6 +18,7 @@ from toxiproxy import MySQLProxy, Point
 pytestmark = [pytest.mark.long, pytest.mark.timeout(180)]
 
 LONGEST_WAIT_S = 10
+LONGEST_TAKEOVER_S = 36
 SESSIONS = (
     "SELECT processlist_id AS id FROM performance_schema.data_locks JOIN performance_schema.threads USING (thread_id)"
     " WHERE object_schema = DATABASE() AND object_name = %s AND lock_type = 'RECORD' AND lock_status = %s"
@@ -55,17 +59,17 @@ async def send(shop, number, *, counts=False):
 
 
 async def longest_wait_of_new_tasks(shop, *, counts=False):
-    """Send tasks for a few seconds. The silent host cannot take any of them."""
+    """Send tasks for a few seconds, which the silent host cannot take. Return the waits of tasks and of results."""
     numbers = range(1, 9)
     for number in numbers:
         await send(shop, number, counts=counts and number % 2 == 1)
         await asyncio.sleep(0.5)
     rows = await eventually(
-        lambda: shop.sql("SELECT seconds FROM waits WHERE number > 0"),
+        lambda: shop.sql("SELECT task_s, result_s FROM waits WHERE number > 0"),
         lambda rows: len(rows) == len(numbers),
         within_s=60,
     )
-    return max(row["seconds"] for row in rows)
+    return max(row["task_s"] for row in rows), max(row["result_s"] for row in rows)
 
 
 def application(shop):
@@ -82,7 +86,7 @@ async def test_while_it_holds_the_row_of_the_subscription(shop, hosts):
         silent.dark = True
     await eventually(lambda: has_lock(shop, silent, "orbit_subscriptions"))
 
-    assert await longest_wait_of_new_tasks(shop) < LONGEST_WAIT_S
+    assert max(await longest_wait_of_new_tasks(shop)) < LONGEST_WAIT_S
 
 
 async def test_while_a_result_function_holds_a_row_of_the_application(shop, hosts, tmp_path):
@@ -98,9 +102,10 @@ async def test_while_a_result_function_holds_a_row_of_the_application(shop, host
     (tmp_path / "open").touch()
     assert await has_lock(shop, silent, "stock")
 
-    _, waited_s = await asyncio.gather(asyncio.to_thread(view), longest_wait_of_new_tasks(shop, counts=True))
-    assert waited_s < LONGEST_WAIT_S
+    _, (task_s, result_s) = await asyncio.gather(asyncio.to_thread(view), longest_wait_of_new_tasks(shop, counts=True))
+    assert task_s < LONGEST_WAIT_S
+    assert result_s < LONGEST_TAKEOVER_S
 
-    # Its own result follows when the lease of its delivery has ended, and counts once.
+    # Its own result has come first, when the lease of its delivery had ended, and counts once.
     counts = 1 + 1 + 4  # it, the view, and every other new task
-    await eventually(lambda: shop.sql("SELECT count FROM stock"), lambda rows: rows == [{"count": counts}], within_s=60)
+    assert await shop.sql("SELECT count FROM stock") == [{"count": counts}]
