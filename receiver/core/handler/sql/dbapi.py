@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 _FURTHER_NAME: Final = (
     "a further name is refused, because later calls have begun since the first lock(), and one may have that name."
-    " Pass all names to the first one, as in transaction.lock(a, b). Or remove that one, so that the call runs alone"
+    " Pass all names to the first one, as in transaction.lock(a, b). Or remove all, so that the call runs alone"
 )
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
 
