@@ -7,22 +7,19 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.core.inbox.entry import Entry
 
 RETRY_SHARE: Final = 1 / 4
 """While other results wait, retries that fail get at most so much of the time."""
 TIMEOUTS_IN_A_ROW: Final = 3
 """After so many, the results of that type step aside without a call."""
-LOCK_PATIENCE_S: Final = 30.0
-"""For so long, a blocked result without a name keeps its position. The others wait as long after a kill."""
 MEMORY_S: Final = 60.0
-"""For so long, a receiver remembers that a type hangs, that a lock lasts, or that nobody has taken a result over."""
+"""For so long, a receiver remembers that a type hangs, or that nobody has taken a result over."""
 
 _MAX_TYPES: Final = 10_000
 
 
 class RetryBudget:
-    """Keeps the retries of failed and blocked results from holding up the others."""
+    """Keeps the retries of failed results from holding up the others."""
 
     def __init__(self) -> None:
         self.next_at = -math.inf
@@ -30,25 +27,6 @@ class RetryBudget:
     def note_failure(self, took_s: float, now: float) -> None:
         """Note a retry that has failed while other results were waiting."""
         self.next_at = max(self.next_at, now) + took_s * (1 / RETRY_SHARE - 1)
-
-
-class LockPatience:
-    """Makes all results wait for a short lock, so that it changes no order, but only once for one that lasts.
-
-    A call that has named a lock always keeps its position, because the calls with other names go on.
-    """
-
-    def __init__(self) -> None:
-        self._ran_out_at = -math.inf
-
-    def keeps_position(self, entry: Entry, now: float) -> bool:
-        """Note that the call for an entry of the line is blocked, and return whether the later ones wait for it."""
-        entry.blocked_since = min(entry.blocked_since, now)
-        if entry.names is not None and not entry.low_priority:
-            return True
-        if entry.low_priority or now - entry.blocked_since >= LOCK_PATIENCE_S:
-            self._ran_out_at = now
-        return now - self._ran_out_at >= MEMORY_S
 
 
 class CircuitBreaker:

@@ -4,7 +4,7 @@ There is no I/O and no clock here. An event is only tried again within its lease
 goes back to Orbit and waits there, where it takes no room from other events.
 
 A release with a delay lets later events overtake. So an event in the line only gets one if it was refused, or if its
-own call has failed or stays blocked.
+own call has failed. A blocked one only gets one if it has no position to keep.
 """
 
 from __future__ import annotations

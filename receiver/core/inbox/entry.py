@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
@@ -60,8 +59,8 @@ class Entry(RetryState):
     """The rows of the locks that its call has announced, also in an earlier try."""
     needs_turn_first: bool = False
     """Whether its call was cut off without a name, and so is only repeated once it has its turn."""
-    blocked_since: float = math.inf
-    """Since when each try of its call has waited in vain for a lock."""
+    is_blocked: bool = False
+    """Whether the last try of its call has waited in vain for a lock, and later entries wait for it."""
     sent: bool = False
     """Whether its transaction is running, or has committed."""
     not_before: float = 0.0
@@ -73,10 +72,6 @@ class Entry(RetryState):
     def unconfirmed(self) -> bool:
         """Whether the event may be committed. A caller needs this if it is cancelled before it gets the decision."""
         return self.sent or self.in_doubt
-
-    @property
-    def is_blocked(self) -> bool:
-        return self.blocked_since < math.inf
 
     def is_ready(self, now: float) -> bool:
         return self.place is None and self.not_before <= now and not self.hands_over

@@ -3,8 +3,8 @@
 A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision.
 
 `pending` chooses the events of each transaction. Those that need a call take effect in the order of their arrival. One
-only *steps aside* if it is refused, or if its own call fails or stays *blocked*, as by a row that a nightly job has
-locked. It is then released with a delay, so that it waits in Orbit and holds up nothing here.
+only *steps aside* if it is refused, or if its own call fails. It is then released with a delay, so that it waits in
+Orbit and holds up nothing here. One that is *blocked*, as by a row that a nightly job has locked, keeps its position.
 
 A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
 so that no event is blamed.
@@ -15,7 +15,6 @@ Times are those of the lease clock, except for a transaction's deadline, which i
 from __future__ import annotations
 
 import asyncio
-import math
 import random
 import time
 from collections.abc import Callable
@@ -29,7 +28,7 @@ from orbit.mysql.group_commit import GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.progress import idle, watched
 from receiver.core.inbox import failures
-from receiver.core.inbox.aside import CircuitBreaker, HandOvers, LockPatience
+from receiver.core.inbox.aside import CircuitBreaker, HandOvers
 from receiver.core.inbox.attempts import ATTEMPTS
 from receiver.core.inbox.batch import LIMITS
 from receiver.core.inbox.calls.rescheduled import NO_TURN, Rescheduled
@@ -120,7 +119,6 @@ class InboxQueue:
         self._capacity = Capacity(self._transactions)
         self._breaker = CircuitBreaker()
         self._hand_overs = HandOvers()
-        self._patience = LockPatience()
         self._lag = LagMeter()
         self._on_parked: Callable[[], object] = lambda: None
         self._low_priority: set[Entry] = set()
@@ -411,7 +409,9 @@ class InboxQueue:
         final: dict[tuple[Caller, FinalDecision], list[Entry]] = {}
         for entry, result in zip(entries, results, strict=True):
             failure = None if isinstance(result.verdict, Applied) else failures.record(self.health, entry, result)
-            decision = decide(entry, self._with_patience(entry, result, conditions.now), conditions)
+            has_position = self.in_order and entry.is_in_line and not entry.low_priority
+            entry.is_blocked = has_position and is_blocked(entry, result)
+            decision = decide(entry, result._replace(keeps_position=entry.is_blocked), conditions)
             entry.sent = isinstance(decision, Acknowledge)
             is_undecided = result.is_batch_failure or isinstance(result.verdict, QueueTimeout | Rescheduled)
             if entry.low_priority and not (entry.is_in_line or is_undecided):
@@ -426,12 +426,6 @@ class InboxQueue:
             self._on_parked()
         self._conclude(final)
         self._give_up_waiting([entry for entry in to_retry if entry.caller.has_left])
-
-    def _with_patience(self, entry: Entry, result: TryResult, now: float) -> TryResult:
-        if self.in_order and entry.is_in_line and is_blocked(entry, result):
-            return result._replace(keeps_position=self._patience.keeps_position(entry, now))
-        entry.blocked_since = math.inf
-        return result
 
     def _prepare_retry(
         self, entry: Entry, decision: TryAgain, failure: CommitUnconfirmed | NotCommitted | None

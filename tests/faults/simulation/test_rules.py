@@ -30,20 +30,18 @@ def longest_latency_s(history, results):
     return max(history.latencies_s[result.event_id] for result in results)
 
 
-@pytest.mark.parametrize("locked_s", [3.5, 10, 28])
+@pytest.mark.parametrize("locked_s", [3.5, 28, 300])
 @pytest.mark.parametrize(("function", "names"), [(READING, []), (QUEUEING, []), (BATCH, []), (NAMED, [0])])
-def test_a_short_lock_changes_no_order(function, names, locked_s):
+def test_a_lock_changes_no_order(function, names, locked_s):
     results = [Result(task, function, at=1, rows=[0], names=names) for task in range(20)]
     history = run(results, [Fault(Trouble.LOCKED_ROWS, lasts_s=locked_s, rows=[0])])
     assert list(history.acknowledged_at) == [result.event_id for result in results]
 
 
-def test_a_lock_that_lasts_holds_up_the_others_only_once():
-    locked = [Result(1000 + row, at=1 + 30 * row, rows=[row]) for row in range(6)]
-    good = [Result(task, at=1 + task) for task in range(200)]
-    history = run([*locked, *good], [Fault(Trouble.LOCKED_ROWS, lasts_s=300, rows=range(6))])
-    assert longest_latency_s(history, good) < 38
-    assert longest_latency_s(history, good[40:]) < 5
+def test_a_lost_connection_does_not_let_others_overtake_a_blocked_result():
+    results = [Result(task, READING, at=1, rows=[0]) for task in range(5)]
+    faults = [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=[0]), Fault(Trouble.CONNECTION_CUT, at=20)]
+    assert list(run(results, faults).acknowledged_at) == [result.event_id for result in results]
 
 
 @pytest.mark.parametrize("rows", [1, 12, pytest.param(60, marks=pytest.mark.long)])
@@ -92,7 +90,7 @@ def seconds_in_calls(history, results, since, until):
 def test_blocked_retries_take_a_quarter_of_the_time_while_others_wait():
     locked = [Result(9000 + row, READING, at=1, rows=[row]) for row in range(12)]
     good = [Result(task, READING, at=70 + task / 20) for task in range(2000)]
-    history = run(locked + good, [Fault(Trouble.LOCKED_ROWS, lasts_s=190, rows=range(12))])
+    history = run(locked + good, [Fault(Trouble.LOCKED_ROWS, lasts_s=190, rows=range(12))], any_order=True)
     assert 0 < seconds_in_calls(history, locked, 70, 170) <= 25 + 2
     assert longest_latency_s(history, good) < 3
     assert {history.calls[result.event_id] for result in good} == {1}
@@ -101,7 +99,7 @@ def test_blocked_retries_take_a_quarter_of_the_time_while_others_wait():
 def test_blocked_retries_are_stored_oldest_first_once_their_rows_are_free():
     locked = [Result(row, READING, at=1, rows=[0]) for row in range(6)]
     faults = [Fault(Trouble.LOCKED_ROWS, lasts_s=100, rows=[0]), Fault(Trouble.DRAIN, at=95, lasts_s=30)]
-    assert list(run(locked, faults).acknowledged_at) == [result.event_id for result in locked]
+    assert list(run(locked, faults, any_order=True).acknowledged_at) == [result.event_id for result in locked]
 
 
 def test_a_type_that_always_hangs_steps_aside():

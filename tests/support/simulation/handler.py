@@ -6,7 +6,6 @@ The `Turn` and the `CallRecorder` are the real ones.
 import asyncio
 from functools import partial
 
-from orbit.error_numbers import LOCK_WAIT_TIMEOUT
 from orbit.mysql.errors import Kind, StatementFailed
 from receiver.core.handler.batching import CallRecorder
 from receiver.core.handler.call import Handler
@@ -156,6 +155,5 @@ class Pipeline:
         if not error.kind.is_transient:
             raise HandlerFailed(events[0].event_id, "OperationalError", "", error.errno) from None
         history = self._transaction.session.database.history
-        is_blocked = error.errno == LOCK_WAIT_TIMEOUT and not self.turn.clock.is_stopped
-        if (is_blocked and not self.turn.is_named) or error.kind is Kind.RECONNECT:
+        if error.kind is Kind.RECONNECT:
             history.troubled.update(event.event_id for event in events)

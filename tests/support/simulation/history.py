@@ -40,7 +40,7 @@ class History:
         self.awaited = {}
         """The results with a function that have neither taken effect nor stepped aside, in Orbit's order."""
         self.troubled = set()
-        """The event ids of the results whose own call has met a lock without a name, or has lost its connection."""
+        """The event ids of the results whose own call has lost its connection."""
 
     def note_arrival(self, result):
         if result.function is not None and not result.is_stored:
