@@ -308,7 +308,8 @@ class Lane:
         error: BaseException | None = None
         try:
             async with asyncio.timeout(self._times.cleanup_s):
-                await connection.rollback()
+                answer = await connection.send(b"ROLLBACK")
+            transaction.has_left_rows = transaction.ran_application and bool(answer.warning_count)
         except BaseException as caught:  # noqa: BLE001 - raised again below unless it only says that the link is gone
             error = caught
         if error is not None or connection.in_transaction:

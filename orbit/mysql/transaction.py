@@ -23,7 +23,20 @@ if TYPE_CHECKING:
     from orbit.mysql.sampling.sampler import Sampler
     from orbit.mysql.times import LaneTimes
 
-__all__ = ["CANCELLED", "JOINED_BYTES", "SEPARATOR", "Answer", "BoundStatement", "Done", "Precondition", "Transaction"]
+__all__ = [
+    "CANCELLED",
+    "EMPTY_ROLLBACK",
+    "JOINED_BYTES",
+    "SEPARATOR",
+    "Answer",
+    "BoundStatement",
+    "Done",
+    "Precondition",
+    "Transaction",
+]
+
+EMPTY_ROLLBACK: Final = ("SAVEPOINT `is all undone`", "ROLLBACK TO `is all undone`")
+"""The second one gives a warning if the transaction has written a table without rollback, also through a trigger."""
 
 _IDENTITY: Final = Statement("SELECT CONNECTION_ID(), @@server_uuid")
 _NO_PARAMETERS: Final[Mapping[str, Parameter]] = MappingProxyType({})
@@ -98,6 +111,8 @@ class Transaction:
         """The time limit of the work and the COMMIT, which the lane sets."""
         self.rolled_back = False
         """Whether `fetch_last` has already rolled back."""
+        self.has_left_rows = False
+        """Whether MySQL has warned that its ROLLBACK could not undo all that a user's statements have written."""
 
     @property
     def connection_id(self) -> int:
@@ -195,6 +210,11 @@ class Transaction:
         """
         results = await self._run(asked, report_duplicate=report_duplicate, then_application=then_application)
         return [Answer(list(result.rows or ()), result.affected_rows) for result in results]
+
+    async def is_undoable(self) -> bool:
+        """Return whether a rollback would undo all writes so far. Raises the exceptions of `execute`."""
+        *_, rollback = await self._run([(Statement(sql), _NO_PARAMETERS) for sql in EMPTY_ROLLBACK])
+        return not rollback.warning_count
 
     async def application(self) -> Application:
         """Return the session that `run_as_application` uses. Raises the exceptions of `execute`."""

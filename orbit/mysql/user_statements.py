@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from orbit.error_numbers import LOCK_NOWAIT
 from orbit.mysql.connection.driver import Result, errno_of, from_driver
 from orbit.mysql.errors import Kind, StatementFailed, classify_application
 
@@ -43,13 +44,16 @@ async def send_user_statements(
 
 
 async def _judge(exchange: Exchange, error: BaseException) -> None:
-    """Find out whether the transaction has survived the error of a user's statement."""
+    """Find out whether the transaction has survived the error of a user's statement.
+
+    A conflict with another transaction ends it, unless the statement has asked for that error with NOWAIT.
+    """
     errno = errno_of(error)
     if not from_driver(error):
         exchange.connection.drop()
         unreadable = StatementFailed(None, Kind.DATA, "a row could not be read")
         exchange.doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
-    elif classify_application(errno, oceanbase=exchange.is_oceanbase).is_transient:
+    elif errno != LOCK_NOWAIT and classify_application(errno, oceanbase=exchange.is_oceanbase).is_transient:
         exchange.doomed_by(error, report_duplicate=False)
     else:
         # An error packet does not say whether the transaction is still open, but the next answer does. In MySQL,

@@ -6,7 +6,6 @@ Django is only imported if the process already uses it, so this module also work
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 from datetime import timedelta
 from importlib import import_module
 from pathlib import Path
@@ -21,7 +20,7 @@ from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
 from receiver.core.config.logins import BACKEND_DESCRIPTION, register_login_backend
-from receiver.core.handler.call import HANDLER_VARIABLE, load_handler
+from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.settings import DSN_VARIABLE
 from receiver.django.installed import (
     ALIAS_SETTING,
@@ -78,9 +77,6 @@ def set_up_django_and_read_variables(
 
 
 def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, required: bool) -> None:
-    # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
-    with suppress(SettingsError):
-        load_handler(variables.get(HANDLER_VARIABLE, ""))
     if (folder := str(Path.cwd())) not in sys.path:
         sys.path.insert(0, folder)
     is_installed = names_handler = False

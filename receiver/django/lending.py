@@ -19,7 +19,7 @@ from contextlib import suppress
 from functools import cache, partial
 from inspect import iscoroutinefunction
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias
 
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.core.exceptions import SynchronousOnlyOperation
@@ -37,7 +37,7 @@ from receiver.core.handler.mistakes import Mistake, MistakeKind
 from receiver.core.handler.running.ending import log_callback_error
 from receiver.core.handler.sql.cursor import class_like
 from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS, own_queries
-from receiver.core.handler.sql.guard import WHY_NO_COMMIT, Advice, NotAllowed
+from receiver.core.handler.sql.guard import WHY_NO_COMMIT, Advice, NotAllowed, Unsupported
 from receiver.django.cursor import DjangoCursor
 from receiver.django.outbox import NoTransaction
 from receiver.django.query_caches import bypass_query_caches
@@ -60,6 +60,10 @@ _ASYNC_ATOMIC: Final = Advice(
     "transaction.atomic does not work in async code: remove it, as a handler is atomic already, or use a plain def"
 )
 _ASYNC_HOOK: Final = "on_commit() does not await an async function: pass async_to_sync(function) or a plain function"
+_NEEDS_CONSTRAINTS: Final = (
+    "constraint_checks_disabled() is refused, as in loaddata, because other events share the connection's settings:"
+    " save the rows that others refer to first, or do this in a task"
+)
 _READ_COMPILERS: Final = frozenset({"SQLCompiler", "SQLAggregateCompiler"})
 _load_backend: Final = cache(load_backend)
 
@@ -116,6 +120,7 @@ class AtomicBlock:
         if self._wrapper is None:
             self._wrapper = _make_wrapper_class(self._original_class)(self._settings, self)
             self._atomic = Atomic(self.alias, savepoint=True, durable=False)
+            self._atomic._from_testcase = True  # noqa: SLF001 - allows `durable=True` in it
             self._atomic.__enter__()
         return self._wrapper
 
@@ -262,6 +267,9 @@ def _make_wrapper_class(original_class: type) -> type:
         def ensure_connection(self) -> None:
             """Do nothing, so that an async handler can enter the block on the event loop."""
 
+        def disable_constraint_checking(self) -> NoReturn:
+            self._block.call.dbapi.refuse(_NEEDS_CONSTRAINTS)
+
         def on_commit(self, func: Any, robust: bool = False) -> None:
             self._block.call.dbapi.leave_batch()
             call = self._block.call
@@ -321,13 +329,25 @@ def _make_wrapper_class(original_class: type) -> type:
 
 
 class _DriverConnection:
-    """Stands in for mysqlclient's connection, with only the methods that Django uses for an `atomic` block."""
+    """Stands in for mysqlclient's connection, with only the members that Django uses."""
+
+    encoders = None
 
     def __init__(self, block: AtomicBlock, driver: Any) -> None:
         self._block, self._driver = block, driver
 
     def cursor(self, cursor: Any = None, cursorclass: Any = None) -> Any:
         return class_like(cursor or cursorclass, DjangoCursor)(self._block.call.dbapi, self._driver)
+
+    def __getattr__(self, name: str) -> Any:
+        raise Unsupported(name)
+
+    def escape(self, value: object, _encoders: object = None) -> str:
+        literal: str = self.cursor().escape(value)
+        return literal
+
+    def ping(self, *_: object, **__: object) -> None:
+        """Do nothing, because the receiver repeats the call if its connection is lost."""
 
     def autocommit(self, _on: bool) -> None:
         """Do nothing, because the receiver has already begun the transaction."""

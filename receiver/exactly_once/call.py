@@ -11,14 +11,16 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final
 
 from asgiref.sync import async_to_sync, sync_to_async
+from sqlalchemy.util import greenlet_spawn
 
 from orbit.runtime.settings import SettingsError
 from orbit.runtime.variables import VARIABLES
 from orbit.sdk.runner.current import ATTEMPT
 from receiver.core.context.origin import ORIGIN
-from receiver.core.handler.checks.watch import checking_statements
+from receiver.core.handler.checks.watch import install_hooks
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.running.lock_advice import explain_with_lock
+from receiver.core.orm.watch import checking_statements
 from receiver.core.settings import load_mistakes
 from receiver.django.installed import is_django_app_configured, is_django_set_up
 from receiver.exactly_once import connections, first_value, previous_release, stale_arguments
@@ -31,6 +33,8 @@ from receiver.receipts.runs import current_run
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
+
+    from receiver.core.orm.after_commit import WaitingCommit
 
 
 _OPEN_TX: Final[ContextVar[TaskTransaction | None]] = ContextVar("receiver_exactly_once_tx", default=None)
@@ -104,23 +108,38 @@ def _open_tx(choice: connections.Choice, passed: tuple[object, ...], *, is_async
     # An eager call runs in a test, whose fixtures may write as they like.
     accepts = ATTEMPT.get() is None or load_mistakes(VARIABLES).accept_outside_writes
     link = Link(choice.connection(*passed), choice.driver, is_async=is_async, accepts_outside_writes=accepts)
-    tx = TaskTransaction(link)
+    commits: list[WaitingCommit] = []
+    tx = TaskTransaction(link, commits.append)
+    install_hooks()
     try:
         with ExitStack() as stack:
             stack.callback(link.end)
+            stack.callback(tx._release)  # noqa: SLF001 - hidden from users only
             stack.callback(_OPEN_TX.reset, _OPEN_TX.set(tx))
             stack.enter_context(checking_statements(link.check_statement))
             if not is_django_app_configured():  # with it, tasks are sent on Django's connection anyway
                 stack.enter_context(passing_tasks_to(partial(_write_task, tx)))
             yield tx
+        if link.failure is not None:
+            raise link.failure
     except Exception as error:
+        for commit in commits:
+            _in_place_of_function(commit.announce_rollback, is_async=is_async)
         explain_with_lock(error)
         # After a deadlock, a rollback to a savepoint fails too, and would hide the reason to repeat the call.
         if isinstance(link.failure, Exception) and choice.transaction.errno_of(link.failure) is not None:
             raise link.failure from None
         raise
-    if link.failure is not None:
-        raise link.failure
+    for commit in commits:
+        choice.transaction.on_commit(partial(_in_place_of_function, commit.announce_commit, is_async=is_async))
+
+
+def _in_place_of_function(listeners: Callable[[], None], *, is_async: bool) -> None:
+    """Those of an async session expect the event loop."""
+    if is_async:
+        async_to_sync(greenlet_spawn)(listeners)
+    else:
+        listeners()
 
 
 def _write_task(tx: TaskTransaction, write: Callable[[Any], object]) -> None:

@@ -113,7 +113,7 @@ def _own_sessions(dsn: DSN, _process_id: int) -> SessionSource:
             cursor.execute(session.set_statement.decode())
             cursor.execute("SET wait_timeout = DEFAULT")  # a task can take its time between two statements
 
-    return SessionSource(sessionmaker(engine), _connection_of_session)
+    return SessionSource(sessionmaker(engine), _connection_of_session, defer_listeners=False)
 
 
 def _connection_of_session(session: Any) -> Any:

@@ -69,7 +69,8 @@ class JoinedConnection(TaskConnection):
 
     def release_savepoint(self, name: str) -> None:
         """Send no RELEASE, which would also drop the later savepoints of other sessions."""
-        del self._savepoints[name]
+        position = self._savepoints.pop(name)
+        self.link.has_joined_commit |= not self._savepoints and self in self.link.writers[position:]
 
     def roll_back_to_savepoint(self, name: str) -> None:
         position = self._savepoints.pop(name)

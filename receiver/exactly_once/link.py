@@ -19,11 +19,13 @@ from sqlalchemy.util import await_only
 from sqlalchemy.util.concurrency import in_greenlet
 
 from orbit.mysql.connection.application import READ_SERVER, Server
-from receiver.core.handler.checks.watch import writes_to
+from receiver.core.handler.checks.watch import STALE_READ
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE, JOIN, JOIN_INSTEAD
-from receiver.core.handler.sql.guard import NotAllowed, StatementGuard, is_write
+from receiver.core.handler.sql.guard import NotAllowed, StatementGuard
 from receiver.core.handler.sql.timestamps import COLUMNS, MARK, MarkedStatement
 from receiver.core.handler.sql.values import ExpandedList
+from receiver.core.orm.watch import is_for_database
+from receiver.core.orm.writes import is_write
 from receiver.exactly_once.parameters import expand, needs_expansion
 
 if TYPE_CHECKING:
@@ -66,6 +68,8 @@ class Link(PoolProxiedConnection):
         """For each write so far, the connection of SQLAlchemy or Django that has sent it."""
         self.queued: deque[Callable[[], object]] = deque()
         """What an async function has passed to `execute_later`."""
+        self.has_joined_commit = False
+        """Whether a joined session has committed a write, which its code then expects every connection to see."""
         self.has_ended = False
         self._connection = connection
         self._is_async, self._accepts_outside_writes = is_async, accepts_outside_writes
@@ -76,9 +80,12 @@ class Link(PoolProxiedConnection):
     def fail(self, error: BaseException) -> None:
         self.failure = self.failure or error
 
-    def refuse(self, reason: str) -> NoReturn:
+    def fail_with(self, reason: str) -> NotAllowed:
         self.fail(refusal := NotAllowed(reason))
-        raise refusal
+        return refusal
+
+    def refuse(self, reason: str) -> NoReturn:
+        raise self.fail_with(reason)
 
     def run(self, statement: Callable[[], T]) -> T:
         """Call a function that uses the connection, after the queued statements."""
@@ -118,8 +125,14 @@ class Link(PoolProxiedConnection):
         if sender.connection is self or sender.connection is self._connection:
             if is_write(sql):
                 self.writers.append(sender)
-        elif not self._accepts_outside_writes and writes_to(self.server, cursor, sql):
-            self.refuse(_OUTSIDE_WRITE)
+        elif is_write(sql):
+            if not self._accepts_outside_writes and self._is_for_our_database(cursor, sql):
+                self.refuse(_OUTSIDE_WRITE)
+        elif self.has_joined_commit and self._is_for_our_database(cursor, sql):
+            self.refuse(STALE_READ)
+
+    def _is_for_our_database(self, cursor: Any, sql: str) -> bool:
+        return is_for_database(cursor, sql, self.server.server_id, self.server.database)
 
     def convert_timestamps(self, sql: str) -> str:
         """Let the times that `expand` has marked keep their instant in a TIMESTAMP column."""

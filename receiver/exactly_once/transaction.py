@@ -16,6 +16,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from receiver.core.handler.sessions.autoflush import autoflush, has_changes
 from receiver.core.handler.sql.statements import Parameters, execute_statement, fetch_rows, queue_statement
+from receiver.core.orm.after_commit import CommitListeners, WaitingCommit
 from receiver.core.records import locks
 from receiver.exactly_once.engine import TaskConnection, TaskSession
 from receiver.exactly_once.joining import Join
@@ -39,9 +40,12 @@ _NOT_AWAITED: Final = "a method of `tx` was called without await"
 class TaskTransaction:
     """The `tx` of a plain function."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: Link, on_commit: Callable[[WaitingCommit], object]) -> None:
+        """`on_commit` gets each commit of a session whose listeners wait for the real one."""
         self._link = link
-        self._join = Join(link)
+        self._joined_listeners = CommitListeners(on_commit, link.fail_with)
+        self._own_listeners = CommitListeners(on_commit, link.fail_with)
+        self._join = Join(link, self._joined_listeners)
         self.connection = TaskConnection(link)
 
     @cached_property
@@ -68,18 +72,23 @@ class TaskTransaction:
         self.connection.exec_driver_sql(locks.lock_rows(locks.rows_of(name, *more)))
 
     @contextmanager
-    def join(self, factory: Callable[[], Session]) -> Iterator[Session]:
+    def join(self, factory: Callable[[], Session], *, defer_listeners: bool = True) -> Iterator[Session]:
         if not isinstance(session := factory(), Session):
             self._link.refuse(_NEEDS_BLOCKING)
-        with self._join.applied(), self._join.block(session):
+        with self._join.applied(), self._join.block(session, defer_listeners=defer_listeners):
             yield session
 
     def _finish(self) -> None:
         """Write what the function has left, when it has returned."""
         self._link.send_queued()
         if "session" in vars(self):
+            self._own_listeners.watch(self.session)
             Session.commit(self.session)  # this flushes and calls the listeners, but sends no COMMIT
             self.session.expunge_all()
+
+    def _release(self) -> None:
+        self._joined_listeners.release()
+        self._own_listeners.release()
 
     def _as_queued(
         self, statement: str | Executable, parameters: Parameters, *, must_match: bool
@@ -129,10 +138,12 @@ class AsyncTaskTransaction:
         return self._spawn(partial(self._blocking.lock, name, *more))
 
     @asynccontextmanager
-    async def join(self, factory: Callable[[], AsyncSession]) -> AsyncIterator[AsyncSession]:
+    async def join(
+        self, factory: Callable[[], AsyncSession], *, defer_listeners: bool = True
+    ) -> AsyncIterator[AsyncSession]:
         if not isinstance(session := factory(), AsyncSession):
             self._link.refuse(_NEEDS_ASYNC)
-        block = self._blocking._join.block(session.sync_session)
+        block = self._blocking._join.block(session.sync_session, defer_listeners=defer_listeners)
         with self._blocking._join.applied():
             await greenlet_spawn(block.__enter__)
             try:

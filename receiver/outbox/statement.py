@@ -163,8 +163,7 @@ def _add_advice(context: ExceptionContext) -> None:
         context.sqlalchemy_exception.add_detail(advice)
 
 
-@event.listens_for(Engine, "do_execute")
-def _require_transaction(cursor: Any, _text: str, _values: object, context: Any) -> None:
+def _require_transaction(cursor: Any, context: Any) -> None:
     """With autocommit, the task would be submitted although the application rolls back, or fails a moment later."""
     if isinstance(context.invoked_statement, TaskInsert | _CompanionStatement):
         if not has_autocommit(context.root_connection):
@@ -188,6 +187,7 @@ def _execute_in_right_database(cursor: Any, text: str, values: object, context: 
     statement = context.invoked_statement
     if not isinstance(statement, TaskInsert | _CompanionStatement | _ProgressQuery):
         return False
+    _require_transaction(cursor, context)
     place = placement.find_place(context)
     placed = placement.qualify(text, place)
     if isinstance(statement, TaskInsert):

@@ -110,6 +110,9 @@ class AtomicTransaction:
         with self._cursor_after(sql, values) as cursor:
             return list(cursor.fetchall())
 
+    def on_commit(self, hook: Callable[[], object]) -> None:
+        self.connection.on_commit(hook)
+
     def prepare_commit(self) -> None:
         """Take the callbacks of `on_commit` from Django, and keep them for `run_commit_hooks`.
 

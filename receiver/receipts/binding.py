@@ -1,7 +1,7 @@
 """Makes the application's SQLAlchemy sessions use the connection of `once` while its function runs.
 
 A session that uses this connection is called covered. Importing this module registers the listeners at its end for all
-sessions and engines. They do nothing outside of `once`.
+sessions. They do nothing outside of `once`.
 """
 
 from __future__ import annotations
@@ -9,21 +9,30 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from contextlib import closing, contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session
 
+from orbit.runtime.variables import VARIABLES
+from receiver.core.orm.after_commit import CommitListeners
 from receiver.core.orm.binding import Connect, SessionBinding, active_binding
+from receiver.core.orm.watch import checking_statements, is_for_database, server_and_database, work_of
+from receiver.core.orm.writes import is_write
 from receiver.receipts.commits import warn_about_commit
-from receiver.receipts.pending_work import SESSION_CONNECTIONS, WRITING_TRANSACTIONS, is_write
 from receiver.receipts.runs import logged_error
 
 if TYPE_CHECKING:
     from receiver.receipts.guarded import CommitGuard
+
+_DESTINATION: Final = "receiver.receipts.binding"
+_OUTSIDE_WRITE: Final = (
+    "the function writes through a second session, engine or connection, which its receipt does not cover; use the"
+    " session of once. If the write may be repeated, make it outside of once, or set RECEIVER_ACCEPT_OUTSIDE_WRITES=1"
+)
 
 
 class Binding(SessionBinding):
@@ -32,8 +41,12 @@ class Binding(SessionBinding):
     `once` can call the function again after a rollback. `stale` has the ORM instances that such earlier calls added.
     """
 
-    def __init__(self, guard: CommitGuard, stale: WeakSet[InstanceState[Any]]) -> None:
+    def __init__(self, guard: CommitGuard, stale: WeakSet[InstanceState[Any]], *, defer_listeners: bool) -> None:
         self.guard = guard
+        self.listeners = CommitListeners(lambda _: None, self._fail)
+        self.listeners.is_deferring = defer_listeners
+        self._refusal: Exception | None = None
+        self._destination = _destination_of(guard.connection)
         self._engine, self._owner = guard.connection.engine, _thread_and_task()
         self._sessions: list[Session] = []
         self._registries: set[scoped_session[Any]] = set()
@@ -49,19 +62,34 @@ class Binding(SessionBinding):
     def activate(self) -> Iterator[None]:
         """Apply the binding in a block. Then the sessions commit or roll back, so that none keeps the connection."""
         try:
-            with self.applied():
+            with self.applied(), checking_statements(self._check_statement):
                 yield
                 for session in reversed(self._sessions):
-                    if session.in_transaction() and not self.guard.is_broken:
+                    if self._must_commit(session):
                         session.commit()
+            if self._refusal is not None:  # the function has caught it
+                raise self._refusal
         finally:
             for session in reversed(self._sessions):
                 with suppress(SQLAlchemyError):
-                    session.rollback()
-            # The caller next inserts the tasks that the function has sent into the outbox, on our connection. If this
-            # call is inside another `once`, that one's `check_statement` would take the INSERT for a write of a second
-            # session as long as the connection is in SESSION_CONNECTIONS.
-            SESSION_CONNECTIONS.discard(self.guard.connection)
+                    self._end_transaction(session)
+            self.listeners.release()
+
+    def _end_transaction(self, session: Session) -> None:
+        if not self.listeners.may_only_read(session):
+            session.rollback()
+        elif (transaction := session.get_transaction()) is not None:
+            transaction.close()  # a rollback would call listeners ahead of those that wait
+
+    def _must_commit(self, session: Session) -> bool:
+        if not session.in_transaction() or self.guard.is_broken:
+            return False
+        has_only_read = not (work_of(self.guard.connection).has_written or session.dirty or session.deleted)
+        return not (self.listeners.may_only_read(session) and has_only_read)
+
+    def _fail(self, reason: str) -> Exception:
+        self._refusal = self._refusal or logged_error(f"once: {reason}")
+        return self._refusal
 
     def can_cover(self, session: Session, engine: object) -> bool:
         """Whether an inner call of `once` can use the connection with this session."""
@@ -72,11 +100,17 @@ class Binding(SessionBinding):
         """Let a session use the connection. If it comes from a scoped session, `source`, cover later ones of it too."""
         if session not in self._sessions:
             self._sessions.append(session)
+            self.listeners.watch(session)
         if isinstance(source, scoped_session):
             self._registries.add(source)
 
-    def reset_after_rollback(self) -> None:
-        """After the real rollback, make the sessions forget what they believe they have committed."""
+    def reset_after_rollback(self, *, is_certain: bool) -> None:
+        """After the real rollback, make the sessions forget what they believe they have committed.
+
+        Unless it `is_certain`, a COMMIT without an answer may have succeeded.
+        """
+        if is_certain and self.listeners.waiting is not None:
+            self.listeners.waiting.announce_rollback()
         for state in self._added:
             self._stale.add(state)
             if state.session is not None and (instance := state.obj()) is not None:
@@ -122,9 +156,7 @@ class Binding(SessionBinding):
                 self._other_connections.add(other)
             return other
         self.guard.require_intact()
-        others_have_only_read = (
-            not connection.in_nested_transaction() and connection.get_transaction() not in WRITING_TRANSACTIONS
-        )
+        others_have_only_read = not (connection.in_nested_transaction() or work_of(connection).holds_rows)
         mode, session.join_transaction_mode = session.join_transaction_mode, "create_savepoint"
         try:
             default_connect(connection, options)
@@ -146,20 +178,13 @@ class Binding(SessionBinding):
             self._inner_transactions.remove(transaction)
             self.guard.set_savepoint()
 
-    def check_statement(self, connection: Connection, sql: str, context: object) -> None:
-        """Raise an error if a session writes on another connection, because that would commit without the receipt.
-
-        SESSION_CONNECTIONS has all connections that sessions have taken from their engines, even before this call. It
-        lacks those of `engine.begin()`, with which the application may write outside of `once` on purpose.
-        """
-        if connection is self.guard.connection:
+    def _check_statement(self, connection: Any, cursor: Any, sql: str) -> None:
+        """Raise an error for a write on another connection, because that would commit without the receipt."""
+        if not self.is_active or connection is self.guard.connection or not is_write(sql):
             return
-        is_second_session = connection.engine is self._engine and connection in SESSION_CONNECTIONS
-        if (is_second_session or connection in self._other_connections) and is_write(sql, context):
-            raise logged_error(
-                "once: the function writes through a second session or engine, which its receipt does not cover; use"
-                " the session of once, or `engine.begin()` for a write that may be repeated"
-            )
+        is_ours = connection in self._other_connections or is_for_database(cursor, sql, *self._destination)
+        if is_ours and not _accepts_outside_writes():
+            raise self._fail(_OUTSIDE_WRITE)
 
     def covers(self, session: Session) -> bool:
         """Whether a session is covered. The current session of one of `_registries` becomes covered by this call."""
@@ -167,13 +192,29 @@ class Binding(SessionBinding):
         if session not in self._sessions and threading.get_ident() == owner_thread:
             for scoped in self._registries:
                 if scoped.registry.has() and scoped() is session:
-                    self._sessions.append(session)
+                    self.cover(session, None)
         return session in self._sessions
 
 
 def current_binding() -> Binding | None:
     binding = active_binding()
     return binding if isinstance(binding, Binding) else None
+
+
+def _destination_of(connection: Connection) -> tuple[str | None, str | None]:
+    """Return its server and database. Each connection of a pool is only asked once."""
+    if _DESTINATION not in connection.info:
+        with closing(connection.connection.cursor()) as cursor:
+            server, database = server_and_database(cursor)
+        connection.info[_DESTINATION] = server, connection.engine.url.database or database
+    destination: tuple[str | None, str | None] = connection.info[_DESTINATION]
+    return destination
+
+
+def _accepts_outside_writes() -> bool:
+    from receiver.core.settings import load_mistakes  # a web process should not have to load the receiver
+
+    return load_mistakes(VARIABLES).accept_outside_writes
 
 
 def _thread_and_task() -> tuple[int, object]:
@@ -195,18 +236,6 @@ def _on_commit(session: Session) -> None:
     # The end of `begin_nested()` sends this event too, but needs no warning.
     if (binding := current_binding()) and not session.in_nested_transaction() and binding.covers(session):
         warn_about_commit()
-
-
-@event.listens_for(Engine, "do_execute")
-@event.listens_for(Engine, "do_executemany")
-def _on_statement(_cursor: object, sql: str, _values: object, context: Any) -> None:
-    if context is not None and (binding := current_binding()):
-        binding.check_statement(context.root_connection, sql, context)
-
-
-@event.listens_for(Engine, "do_execute_no_params")
-def _on_bare_statement(cursor: object, sql: str, context: Any) -> None:
-    _on_statement(cursor, sql, None, context)
 
 
 @event.listens_for(Session, "before_attach", raw=True)

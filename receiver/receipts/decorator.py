@@ -48,11 +48,17 @@ def once(function: Callable[P, R], /, *, key: object = ..., content: object = No
 def once(*, key: object = ..., content: object = None) -> Callable[[Callable[P, R]], Callable[P, R]]: ...
 @overload
 def once(
-    function: Callable[..., R], /, *, key: object = ..., content: object = None, session: Callable[[], object]
+    function: Callable[..., R],
+    /,
+    *,
+    key: object = ...,
+    content: object = None,
+    session: Callable[[], object],
+    defer_listeners: bool = True,
 ) -> Callable[..., R]: ...
 @overload
 def once(
-    *, key: object = ..., content: object = None, session: Callable[[], object]
+    *, key: object = ..., content: object = None, session: Callable[[], object], defer_listeners: bool = True
 ) -> Callable[[Callable[..., R]], Callable[..., R]]: ...
 def once(
     function: Callable[..., Any] | None = None,
@@ -61,6 +67,7 @@ def once(
     key: object = UNSET,
     content: object = None,
     session: object = None,
+    defer_listeners: bool = True,
 ) -> Any:
     """Run a function in a transaction that commits once for its task, however often the task is repeated.
 
@@ -71,6 +78,7 @@ def once(
 
     With SQLAlchemy, `session` is the application's `scoped_session`, `sessionmaker` or `async_sessionmaker`. With the
     last two, the function gets its session by a parameter named `session`. Its own `commit()` only sets a savepoint.
+    `after_commit` listeners wait for the real COMMIT, unless `defer_listeners` is false.
 
     Outside of a task, it is a plain transaction. A use that could skip or double a write raises RuntimeError, as under
     `celery worker`, and so does a return value that cannot be stored. Nothing of such a call is committed. A value that
@@ -78,10 +86,10 @@ def once(
     uses that value.
     """
     if function is None:
-        return partial(once, key=key, content=content, session=session)
+        return partial(once, key=key, content=content, session=session, defer_listeners=defer_listeners)
     if not callable(function):
         raise TypeError("once takes a function, as in once(save, key=number)(rows)")
-    source = None if session is None else _create_session_source(session, function)
+    source = None if session is None else _create_session_source(session, function, defer_listeners=defer_listeners)
     is_async = source is not None and source.is_async
     if (inspect.iscoroutinefunction(called(function)) and not is_async) or yields(function):
         raise TypeError(
@@ -175,10 +183,10 @@ def dispatch_call(
     return transaction.call_without_receipt(function, args, kwargs)  # the receipt of an outer call also covers this one
 
 
-def _create_session_source(session: object, function: Callable[..., Any]) -> SessionSource:
+def _create_session_source(session: object, function: Callable[..., Any], *, defer_listeners: bool) -> SessionSource:
     from receiver.receipts.sources import SessionSource
 
-    return SessionSource(session, function)
+    return SessionSource(session, function, defer_listeners=defer_listeners)
 
 
 @cache

@@ -20,8 +20,8 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import DBAPIError
 
 from orbit.error_numbers import DEADLOCK, NO_SUCH_SAVEPOINT
+from receiver.core.orm.watch import forget_work
 from receiver.receipts.commits import warn_about_commit
-from receiver.receipts.pending_work import WRITING_TRANSACTIONS
 from receiver.receipts.records.receipts import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from receiver.receipts.runs import logged_error
 from receiver.receipts.statements import error_number
@@ -99,9 +99,7 @@ class CommitGuard:
     def set_savepoint(self) -> None:
         """Protect what has been written so far from the application's rollbacks."""
         self.connection.exec_driver_sql(SAVEPOINT)
-        if (root := self.connection.get_transaction()) is not None:
-            # From the application's point of view, this transaction has no uncommitted writes now.
-            WRITING_TRANSACTIONS.discard(root)
+        forget_work(self.connection)  # from the application's point of view, it has no uncommitted writes now
 
     def require_intact(self) -> None:
         """Raise RuntimeError if the transaction is lost. SQLAlchemy would go on in a new one, which has no receipt."""

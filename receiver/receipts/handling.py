@@ -2,22 +2,20 @@
 
 `sys.exception()` only knows the current stack. Looking at the task's own thread would be a guess, because a function
 that was started earlier can run while the task handles an unrelated exception. So the exception is noted where the work
-is passed on. Python has no hook there, so a worker wraps those methods. Outside of an attempt, they change nothing.
+is passed on.
 """
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
-from functools import cache, wraps
 from threading import Thread, current_thread
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from orbit.sdk.runner.current import ATTEMPT, RunningAttempt
+from receiver.core import passed_work
 
 _HANDLED_BY_CREATOR: Final[ContextVar[BaseException | None]] = ContextVar("receiver_handled", default=None)
 """What was being handled where the current asyncio task was created."""
@@ -31,25 +29,9 @@ def handled_exception() -> BaseException | None:
     return _HANDLED_BY_CREATOR.get() if error is None else error
 
 
-@cache
 def follow_passed_work() -> None:
-    _wrap(Thread, "start", _start)
-    _wrap(ThreadPoolExecutor, "submit", _submit)
-    _wrap(asyncio.BaseEventLoop, "create_task", _create_task)
-    if (uvloop := sys.modules.get("uvloop")) is not None:
-        _wrap(uvloop.Loop, "create_task", _create_task)
-
-
-def _wrap(cls: type, name: str, in_attempt: Callable[..., Any]) -> None:
-    original = getattr(cls, name)
-
-    @wraps(original)
-    def method(*args: Any, **kwargs: Any) -> Any:
-        if (attempt := ATTEMPT.get()) is None:
-            return original(*args, **kwargs)
-        return in_attempt(attempt, original, *args, **kwargs)
-
-    setattr(cls, name, method)
+    passed_work.follow_threads(_pass_to_thread)
+    passed_work.follow_tasks(_create_task)
 
 
 def _by_thread(attempt: RunningAttempt) -> WeakKeyDictionary[Thread, BaseException | None]:
@@ -58,33 +40,22 @@ def _by_thread(attempt: RunningAttempt) -> WeakKeyDictionary[Thread, BaseExcepti
     return attempt.state.setdefault(_by_thread, WeakKeyDictionary()) if errors is None else errors
 
 
-def _start(attempt: RunningAttempt, start: Callable[..., Any], thread: Thread, /) -> Any:
-    if (error := handled_exception()) is not None:
-        _by_thread(attempt)[thread] = error
-    return start(thread)
+def _pass_to_thread(_thread: Thread | None) -> passed_work.Runner | None:
+    if (attempt := ATTEMPT.get()) is None or (error := handled_exception()) is None:
+        return None
+    errors = _by_thread(attempt)
 
-
-def _submit(
-    attempt: RunningAttempt, submit: Callable[..., Any], pool: Any, function: Any, /, *args: Any, **kwargs: Any
-) -> Any:
-    # This subclass pickles its functions.
-    if isinstance(pool, getattr(sys.modules.get("concurrent.futures.interpreter"), "InterpreterPoolExecutor", ())):
-        return submit(pool, function, *args, **kwargs)
-    error, errors = handled_exception(), _by_thread(attempt)
-
-    def run() -> Any:
-        errors[current_thread()] = error  # even None, because the pool may have started this thread for another call
+    def run(function: Callable[[], Any]) -> Any:
+        errors[current_thread()] = error
         try:
-            return function(*args, **kwargs)
+            return function()
         finally:
             errors.pop(current_thread(), None)
 
-    return submit(pool, run)
+    return run
 
 
-def _create_task(_attempt: RunningAttempt, create_task: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    token = _HANDLED_BY_CREATOR.set(handled_exception())
-    try:
-        return create_task(*args, **kwargs)
-    finally:
-        _HANDLED_BY_CREATOR.reset(token)
+def _create_task(create_task: Callable[[], Any]) -> Any:
+    if ATTEMPT.get() is None:
+        return create_task()
+    return passed_work.run_with(_HANDLED_BY_CREATOR, handled_exception(), create_task)

@@ -57,7 +57,6 @@ class SessionTransaction:
     """
 
     wants_rollback = False  # SQLAlchemy has nothing like Django's `set_rollback`
-    has_required_hooks = False  # listeners run before the real COMMIT, so their failure rolls the call back
     advice_if_open = (
         "commit or roll back the session first, read a streamed result to its end, and do not pass a session yourself"
     )
@@ -72,7 +71,8 @@ class SessionTransaction:
         self._connection: Connection | None = None
         self._binding: Binding | None = None
         """Set from `call` until a confirmed COMMIT. If `roll_back` still finds it, work has to be undone."""
-        self._had_autocommit = False
+        self._had_autocommit = self._has_sent_commit = False
+        self._commit_hooks: list[Callable[[], object]] = []
         self._task_writers: list[deferred_tasks.Writer] = []
         self._stale_instances: WeakSet[Any] = WeakSet()
 
@@ -85,6 +85,10 @@ class SessionTransaction:
         if self._passed_session is not None:
             return True
         return self._source.is_scoped and pending_work.has_work(self._session, self._bind.engine)
+
+    @property
+    def has_required_hooks(self) -> bool:
+        return bool(self._commit_hooks)
 
     @property
     def is_broken(self) -> bool:
@@ -120,9 +124,10 @@ class SessionTransaction:
             value = self.call(function, args, kwargs)
             self.prepare_commit()
             self.commit()
-            return value
         finally:
             self.roll_back()
+        self.run_commit_hooks()
+        return value
 
     @reraising_interruption()
     def begin(self) -> None:
@@ -153,7 +158,8 @@ class SessionTransaction:
         """Call a function whose session uses the open transaction, and flush what it leaves."""
         assert self._connection is not None
         guard = guarded.CommitGuard(self._connection, had_autocommit=self._had_autocommit)
-        self._binding = Binding(guard, self._stale_instances)
+        self._commit_hooks, self._has_sent_commit = [], False
+        self._binding = Binding(guard, self._stale_instances, defer_listeners=self._source.defers_listeners)
         self._binding.cover(self._session, self._source.factory)
         with deferred_tasks.deferring_tasks() as self._task_writers, guard.installed(), self._binding.activate():
             return self._source.call(function, self._session_argument, args, kwargs)
@@ -163,9 +169,15 @@ class SessionTransaction:
         self._binding.guard.require_intact()
         for write in self._task_writers:
             write(self._connection)
+        if (commit := self._binding.listeners.waiting) is not None:
+            self.on_commit(commit.announce_commit)
+
+    def on_commit(self, hook: Callable[[], object]) -> None:
+        self._commit_hooks.append(hook)
 
     def commit(self) -> None:
         assert self._connection is not None
+        self._has_sent_commit = True
         try:
             # For SQLAlchemy, the transaction may already be over, although the guard has kept MySQL's open. SQLAlchemy
             # then needs a new `begin` before it sends a COMMIT.
@@ -176,7 +188,8 @@ class SessionTransaction:
         self._binding = None
 
     def run_commit_hooks(self) -> None:
-        """Do nothing, because the session has called its listeners in its own `commit()`."""
+        for hook in self._commit_hooks:
+            hook()
 
     @reraising_interruption()
     def roll_back(self, *, reconnect: bool = False) -> None:
@@ -191,7 +204,7 @@ class SessionTransaction:
                 self._release(connection, is_unfinished=binding is not None, discard=reconnect)
         finally:
             if binding is not None:
-                binding.reset_after_rollback()
+                binding.reset_after_rollback(is_certain=not self._has_sent_commit)
             if self._owns_session and self._session_argument is not None:
                 self._session.close()
             self._session_argument = self._passed_session

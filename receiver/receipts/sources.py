@@ -24,13 +24,14 @@ _PARAMETER_NAME: Final = "session"
 class SessionSource:
     """A session factory, and how its sessions reach one function. Raises TypeError if the two do not fit together."""
 
-    def __init__(self, factory: object, function: Callable[..., Any]) -> None:
+    def __init__(self, factory: object, function: Callable[..., Any], *, defer_listeners: bool) -> None:
         if not isinstance(factory, scoped_session | sessionmaker | async_sessionmaker):
             raise TypeError(
                 "once: session must be a scoped_session, a sessionmaker or an async_sessionmaker, not"
                 f" {type(factory).__name__}"
             )
         self.factory: Callable[[], Any] = factory
+        self.defers_listeners = defer_listeners
         self.is_scoped = isinstance(factory, scoped_session)
         self.is_async = isinstance(factory, async_sessionmaker)
         if self.is_async and not inspect.iscoroutinefunction(called(function)):

@@ -60,6 +60,9 @@ class Transaction(Protocol):
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call a function in the open transaction."""
 
+    def on_commit(self, hook: Callable[[], object]) -> None:
+        """Give `run_commit_hooks` a further callback. Call this while the function runs."""
+
     def prepare_commit(self) -> None:
         """Insert into the outbox the tasks that the function has sent, if they were held back until the COMMIT."""
 

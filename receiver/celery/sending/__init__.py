@@ -17,7 +17,6 @@ revoking        writes revocations
 transactional   the option `transactional=False`, with which a task commits at once
 outages         lets a running task and beat wait until MySQL is available again
 leftovers       sends the tasks that no commit follows, if their transaction holds nothing else
-transactions    tells whether a transaction has done more than write tasks
 uncommitted     warns of a task that is lost because its session was closed without a commit
 misspelt        finds the options that were meant for us, but are misspelt
 own_queues      the advice for an application that uses a kombu queue of its own

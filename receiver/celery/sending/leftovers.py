@@ -25,11 +25,12 @@ from sqlalchemy.orm import Session, SessionTransactionOrigin
 from sqlalchemy.util import greenlet_spawn
 
 from receiver.celery.sending import blocks, deferred, sessions, uncommitted
-from receiver.celery.sending.transactions import FOR_TASK, Work, work_of
 from receiver.core.orm.binds import declared_binds
+from receiver.core.orm.closing import CloseObserver, observe_closing
+from receiver.core.orm.watch import FOR_TASK, work_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from receiver.celery.sending.blocks import BlockExit, SentTask
 
@@ -49,7 +50,7 @@ def send_at_end_of_block(joined: object) -> None:
     if isinstance(joined, AsyncSession):
         _start_in_background(joined.sync_session)
     elif isinstance(joined, Session | Connection):
-        tasks = _find_leftovers(joined, tolerated=Work.NONE)
+        tasks = _find_leftovers(joined, is_closing=False)
         if tasks and all(task.follows_commit for task in tasks):
             _commit(joined, deferred.take_waiting(joined) if isinstance(joined, Session) else ())
 
@@ -72,18 +73,19 @@ def _tasks_of(joined: Session | Connection) -> list[SentTask]:
     return written + deferred.tasks_of(joined)
 
 
-def _find_leftovers(joined: Session | Connection, *, tolerated: Work) -> list[SentTask]:
+def _find_leftovers(joined: Session | Connection, *, is_closing: bool) -> list[SentTask]:
     """Return the tasks of a transaction if they may commit by themselves, and otherwise none. No I/O."""
     tasks = _tasks_of(joined)
     if not tasks or any(task.block_exit.has_raised or task.block_exit.is_in_doubt for task in tasks):
         return []
-    if isinstance(joined, Session) and (
-        not _is_idle(joined) or (tolerated is Work.NONE and _has_explicit_begin(joined))
-    ):
+    if isinstance(joined, Session) and (not _is_idle(joined) or (not is_closing and _has_explicit_begin(joined))):
         return []
     for connection, is_owned in _connections_of(joined).items():
         is_open = connection.in_transaction() and not connection.invalidated
-        if not (is_owned and is_open) or connection.in_nested_transaction() or work_of(connection) > tolerated:
+        if not (is_owned and is_open) or connection.in_nested_transaction():
+            return []
+        work = work_of(connection)
+        if work.has_written or (not is_closing and (work.has_locked or work.stream is not None)):
             return []
     return tasks
 
@@ -151,7 +153,7 @@ def _send_beside(session: Session) -> None:
     """
     if deferred.is_closing(session) or _bound_connections(session):
         return
-    tasks = _find_leftovers(session, tolerated=Work.NONE)
+    tasks = _find_leftovers(session, is_closing=False)
     if not tasks or not all(task.follows_commit for task in tasks):
         return
     waiting = deferred.take_waiting(session)
@@ -171,48 +173,42 @@ def _note_exception(joined: Session | Connection, error: BaseException | None) -
                 task.block_exit = blocks.BlockExit(has_raised=True)
 
 
-def _wrap_close(original: Callable[..., None]) -> Callable[..., None]:
-    @wraps(original)
-    def close(self: Session | Connection) -> None:
-        try:
-            _note_exception(self, sys.exception())
-            if tasks := _find_leftovers(self, tolerated=Work.HELD):
-                _end_transactions(self, "ROLLBACK")  # so that a write which we could not see is not committed
-                _commit(self, tasks)
-        finally:
-            original(self)
-        if isinstance(self, Session):
-            deferred.commit_unconfirmed(self)
-
-    return close
+def _send_before_close(joined: Session | Connection, error: BaseException | None) -> None:
+    _note_exception(joined, error)
+    if tasks := _find_leftovers(joined, is_closing=True):
+        _end_transactions(joined, "ROLLBACK")  # so that a write which we could not see is not committed
+        _commit(joined, tasks)
 
 
-def _wrap_async_close(original: Callable[..., Any]) -> Callable[..., Any]:
-    """The real `close` runs in a greenlet, and after `__aexit__` in another asyncio task. Neither sees an exception.
+class _Closing(CloseObserver):
+    def before_close(self, session: Session, error: BaseException | None) -> None:
+        _send_before_close(session, error)
 
-    Safe to cancel, like the original.
-    """
+    def after_close(self, session: Session) -> None:
+        deferred.commit_unconfirmed(session)
 
-    @wraps(original)
-    async def close(self: AsyncSession, *exit_arguments: Any) -> None:
-        session = self.sync_session
-        _note_exception(session, exit_arguments[1] if exit_arguments else sys.exception())
+    def before_async_close(self, session: Session, error: BaseException | None) -> None:
+        _note_exception(session, error)
         deferred.note_closing(session)
-        await original(self, *exit_arguments)
+
+    async def after_async_close(self, session: Session) -> None:
+        """Safe to cancel."""
         if pending := [task for task, owner in _in_background.copy().items() if owner is session]:
             await asyncio.wait(pending)
         if deferred.has_unconfirmed(session):
             await greenlet_spawn(deferred.commit_unconfirmed, session)
 
-    return close
-
 
 def install() -> None:
     """Hook into all sessions and connections. SQLAlchemy has no event before `close` forgets what they hold."""
-    for owner, name, wrap in (
-        (Session, "close", _wrap_close),
-        (Connection, "close", _wrap_close),
-        (AsyncSession, "close", _wrap_async_close),
-        (AsyncSession, "__aexit__", _wrap_async_close),
-    ):
-        setattr(owner, name, wrap(getattr(owner, name)))
+    observe_closing(_Closing())
+    original = Connection.close
+
+    @wraps(original)
+    def close(self: Connection) -> None:
+        try:
+            _send_before_close(self, sys.exception())
+        finally:
+            original(self)
+
+    Connection.close = close  # type: ignore[method-assign]

@@ -12,8 +12,8 @@ from sqlalchemy import Connection
 from sqlalchemy.orm import Session
 
 from receiver.celery.database import database_variables
-from receiver.celery.sending.transactions import FOR_TASK
 from receiver.core.orm.binds import bind_for_write
+from receiver.core.orm.watch import FOR_TASK
 from receiver.outbox.placement import VARIABLES_OPTION
 from receiver.outbox.statement import build_companion_statement, build_insert, excuse_newest_statement
 

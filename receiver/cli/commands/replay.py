@@ -49,7 +49,7 @@ from receiver.core.setup import last_handler
 from receiver.core.setup.admission import Admission
 from receiver.core.setup.binding import BindingRefused, bind, check_binding
 from receiver.core.setup.probe import Probe
-from receiver.core.setup.startup import check_handler_tables
+from receiver.core.setup.startup import check_handler_session
 from receiver.core.setup.tables import ALL_TABLES, check_tables
 
 if TYPE_CHECKING:
@@ -305,7 +305,7 @@ async def _check_database(
         await check_binding(client, lane, settings)
     binding = (subscription.binding or None) if dry_run else await bind(client, lane, settings, subscription)
     if settings.handler is not None:
-        await check_handler_tables(lane)
+        await check_handler_session(lane)
     return binding
 
 

@@ -32,7 +32,7 @@ from receiver.core.setup.binding import bind
 from receiver.core.setup.connections import warn_of_limit
 from receiver.core.setup.last_handler import record_configured_handler
 from receiver.core.setup.node import check_node
-from receiver.core.setup.startup import check_handler_tables
+from receiver.core.setup.startup import check_handler_session
 from receiver.core.setup.tables import ALL_TABLES, INBOX_ONLY_ADVICE, INBOX_ONLY_EFFECT, with_mode
 
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ async def _run_startup_checks(
         await check()
     await warn_of_limit(probe.lane, settings)
     if settings.handler is not None:
-        await check_handler_tables(probe.lane)
+        await check_handler_session(probe.lane)
     if retention is not None:
         from receiver.core.retention.requirements import check_requirements  # `receiver consume` deletes nothing
 

@@ -32,6 +32,7 @@ from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
 from orbit import tracing
+from orbit.error_numbers import LOCK_NOWAIT, NO_ROLLBACK_TABLE
 from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import DENIED, Kind, StatementFailed
 from orbit.mysql.explanations import meaning
@@ -47,6 +48,7 @@ from receiver.core.context.encryption_scope import ENCRYPTION_SCOPE, EncryptionS
 from receiver.core.context.origin import ORIGIN, NotDerivable, Origin
 from receiver.core.handler.batching import CallRecorder
 from receiver.core.handler.checks.awaits import collect_unawaited_coroutines
+from receiver.core.handler.checks.left_tasks import refuse_left_tasks
 from receiver.core.handler.checks.unwritten import OwnSessions, install_session_hooks
 from receiver.core.handler.checks.watch import install_hooks, report_late_write
 from receiver.core.handler.current import AFTER_CALL_HOOKS, BEFORE_CALL_HOOKS, CURRENT_CALL
@@ -58,11 +60,10 @@ from receiver.core.handler.running import invoke
 from receiver.core.handler.running.ending import run_outcome_callbacks
 from receiver.core.handler.scope import begin_call
 from receiver.core.handler.sql.guard import Advice, NotAllowed
-from receiver.core.handler.sql.nontransactional import NontransactionalWriteCheck, known_nontransactional_tables
 from receiver.core.handler.sql.pipeline import Pipeline, pipeline_of
 from receiver.core.handler.sql.queued import Owner
 from receiver.core.handler.transaction import OnResult, Transaction
-from receiver.core.inbox.calls.rescheduled import RUN_ALONE
+from receiver.core.inbox.calls.left_rows import NO_ROLLBACK_ADVICE
 from receiver.core.inbox.outcome import HandlerFailed
 from receiver.core.records.outbox.advice import outbox_advice
 from receiver.features import as_handler
@@ -154,7 +155,9 @@ class Handler:
         return self._profiles.of(event)
 
     async def statements_of(self, transaction: mysql.Transaction) -> Pipeline:
-        return await pipeline_of(transaction)
+        pipeline = await pipeline_of(transaction)
+        pipeline.must_be_undoable = not (self._mistakes.accept_outside_writes or transaction.is_oceanbase)
+        return pipeline
 
     async def invoke(self, transaction: mysql.Transaction, events: Sequence[Event], waiting: list[CallScope]) -> None:
         """Call the user's function for the events. After any exception, the caller must roll the transaction back.
@@ -179,7 +182,6 @@ class Handler:
         install_session_hooks()
         to_failure = partial(_failure_of_call, function, events[0], encryption)
         pipeline, owner = await pipeline_of(transaction), Owner(events, to_failure)
-        write_check = await self._nontransactional_write_check(transaction)
         profiles = [self._profiles.of(event) for event in events]
         recorder = CallRecorder(transaction, pipeline.turn, profiles, is_batch_function=function.batch)
         if recorder.begin():
@@ -188,24 +190,17 @@ class Handler:
         call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
         call.context.run(ENCRYPTION_SCOPE.set, encryption)
         call.dbapi.on_late = partial(report_late_write, call, function)
-        call.dbapi.restrict, call.dbapi.nontransactional_writes = self._restrict, write_check
+        call.dbapi.restrict = self._restrict
         raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
-        if write_check is not None and await write_check.was_outdated(transaction):
-            raise transaction.doom(StatementFailed(None, Kind.RETRY, RUN_ALONE))  # repeats the call without blame
         _raise_if_failed(pipeline, owner, raised, recorded_failure)
         if call.outcome_callbacks:
             recorder.leave_batch()
-        if recorder.needs_probe:
+        if recorder.needs_probe and not pipeline.must_be_undoable:
             recorder.note_probe(is_transactional=await pipeline.is_transactional())
         recorder.note_success()
         await call.dbapi.clean_up()
         if pipeline.is_full:
             await pipeline.flush()
-
-    async def _nontransactional_write_check(self, transaction: mysql.Transaction) -> NontransactionalWriteCheck | None:
-        if self._mistakes.accept_outside_writes:
-            return None
-        return NontransactionalWriteCheck(await known_nontransactional_tables(transaction))
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
         """Let an App write the rows that follow from these results, such as the next steps of a chain.
@@ -258,6 +253,8 @@ def _raise_if_failed(pipeline: Pipeline, owner: Owner, *errors_of_call: BaseExce
         if database_failure.reason != CANCELLED or not is_own_statement:
             raise database_failure
     for error in (*errors_of_call, database_failure):
+        if error is not None and pipeline.has_met_locked_row:  # the call had no fallback for its NOWAIT
+            raise pipeline.transaction.doom(StatementFailed(LOCK_NOWAIT, Kind.RETRY))
         if error is not None:
             raise owner.to_failure(error)
 
@@ -302,6 +299,7 @@ async def _run_in_own_task(
         returned = raised is None
         if returned:
             collect_unawaited_coroutines(call)
+            refuse_left_tasks(call)
     except asyncio.CancelledError as cancelled:
         raised = cancelled
     finally:
@@ -345,6 +343,8 @@ def _to_handler_failed(function: UserFunction, event: Event, failure: BaseExcept
         errno = errno_of(cause)
     elif type(cause).__module__ == "django.db.utils":
         errno = next((number for number in cause.args[:1] if type(number) is int), None)
+    if errno == NO_ROLLBACK_TABLE:
+        reason = NO_ROLLBACK_ADVICE
     if errno in DENIED:
         reason = reason or "the account lacks a privilege: GRANT it"
     if errno is not None:

@@ -18,9 +18,10 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
-from functools import cached_property
+from functools import cached_property, partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from weakref import WeakSet
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, MissingGreenlet
@@ -29,8 +30,10 @@ from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
 from receiver.core.context.origin import Origin
+from receiver.core.handler.sessions.after_commit import wait_for_outcome
 from receiver.core.handler.sessions.autoflush import Autoflush
 from receiver.core.handler.sessions.engine import create_connection, create_engine, create_session
+from receiver.core.handler.sessions.joined_dbapi import Peers
 from receiver.core.handler.sessions.joining import Join, JoinBlock
 from receiver.core.handler.sql.dbapi import GuardedConnection
 from receiver.core.handler.sql.guard import NotAllowed
@@ -39,6 +42,7 @@ from receiver.core.handler.sql.queued import Owner, Queued
 from receiver.core.handler.sql.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.core.handler.threads import HandlerThread
 from receiver.core.handler.transaction import SyncTransaction, Transaction
+from receiver.core.orm.after_commit import CommitListeners
 
 if TYPE_CHECKING:
     import asyncio
@@ -94,6 +98,8 @@ class CallScope:
         self.task: asyncio.Task[Any] | None = None
         self.has_given_session = self.returned = self.succeeded = False
         self.joins: list[Join] = []
+        self.peers = Peers()
+        self.started_tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
         self.excuse_sessions: Callable[..., None] = lambda *_: None
         self.end_callbacks: list[Callable[[], object]] = []
         self.outcome_callbacks: list[tuple[Callable[[TransactionOutcome], object], bool]] = []
@@ -133,8 +139,14 @@ class CallScope:
         own = [self.session.sync_session] if "session" in vars(self) else []
         return own + [session for join in self.joins for session in join.sessions]
 
-    def join(self, factory: Callable[[], T]) -> JoinBlock[T]:
-        return JoinBlock(self, factory)
+    @cached_property
+    def commit_listeners(self) -> CommitListeners:
+        listeners = CommitListeners(partial(wait_for_outcome, self), self.dbapi.fail_with)
+        self.end_callbacks.append(listeners.release)
+        return listeners
+
+    def join(self, factory: Callable[[], T], *, defer_listeners: bool) -> JoinBlock[T]:
+        return JoinBlock(self, factory, defer_listeners=defer_listeners)
 
     def new_queued(self, *, must_match: bool = False) -> Queued:
         return Queued(self._owner, must_match=must_match)

@@ -51,7 +51,7 @@ class _Call(Protocol):
 
     def fetch(self, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]: ...
 
-    def join(self, factory: Callable[[], Any]) -> Any: ...
+    def join(self, factory: Callable[[], Any], *, defer_listeners: bool) -> Any: ...
 
 
 class Transaction:
@@ -71,14 +71,21 @@ class Transaction:
         self._call.has_given_session = True
         return self._call.session
 
-    def join(self, factory: Callable[[], AnyAsyncSession]) -> AbstractAsyncContextManager[AnyAsyncSession]:
+    def join(
+        self, factory: Callable[[], AnyAsyncSession], *, defer_listeners: bool = True
+    ) -> AbstractAsyncContextManager[AnyAsyncSession]:
         """Let the application's own sessions use this transaction: `async with transaction.join(Session) as session`.
 
         `factory` is a `sessionmaker`, a `scoped_session`, an async form of these, or a function that returns a session.
         The block works like one of that session: commit in it what you want to keep. Such a commit is final for the
-        session, but only takes effect with the event, and `after_commit` listeners wait for that.
+        session, but only takes effect with the event.
+
+        `after_commit` listeners wait for that, so a session that has any can only commit once. Without
+        `defer_listeners`, they run at each commit, although the event can still be rolled back.
         """
-        return cast("AbstractAsyncContextManager[AnyAsyncSession]", self._call.join(factory))
+        return cast(
+            "AbstractAsyncContextManager[AnyAsyncSession]", self._call.join(factory, defer_listeners=defer_listeners)
+        )
 
     async def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """Run SQL with parameters such as `:name`, or a SQLAlchemy statement. Return the number of matched or new rows.
@@ -152,9 +159,11 @@ class SyncTransaction:
             "Session", self._async_transaction.session if self._async_transaction else self._call.session.sync_session
         )
 
-    def join(self, factory: Callable[[], AnySession]) -> AbstractContextManager[AnySession]:
+    def join(
+        self, factory: Callable[[], AnySession], *, defer_listeners: bool = True
+    ) -> AbstractContextManager[AnySession]:
         """See `Transaction.join`. Here it is `with transaction.join(Session) as session`."""
-        return cast("AbstractContextManager[AnySession]", self._call.join(factory))
+        return cast("AbstractContextManager[AnySession]", self._call.join(factory, defer_listeners=defer_listeners))
 
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """See `Transaction.execute`."""

@@ -29,11 +29,11 @@ class SessionBinding(ABC):
 
     is_active = False
 
-    @abstractmethod
     def connect(
-        self, transaction: SessionTransaction, default_connect: Connect, bind: Engine | Connection, options: Any
+        self, _transaction: SessionTransaction, default_connect: Connect, bind: Engine | Connection, options: Any, /
     ) -> Connection:
         """Return the connection that a session's transaction uses for an engine."""
+        return default_connect(bind, options)
 
     @abstractmethod
     def can_cover(self, session: Session, engine: object) -> bool:

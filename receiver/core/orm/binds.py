@@ -5,8 +5,8 @@ A session can have several engines (binds), such as one for each model, or a pri
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
@@ -15,7 +15,15 @@ from sqlalchemy import Connection, Engine, TableClause
 from sqlalchemy.exc import DBAPIError, UnboundExecutionError
 
 if TYPE_CHECKING:
+    from sqlalchemy import Pool, PoolProxiedConnection
+
     from orbit.mysql.connection.application import Application, Server
+
+ON_OTHER_SERVER: Final = (
+    "an engine leads to a database with this one's name on another server. A replica lacks the latest rows: let your"
+    " sessions choose the primary here. After a failover, give its URL an address that follows the primary, or name the"
+    " new primary and restart. Use a really separate database outside of the block"
+)
 
 _SAMPLE_WRITE: Final = TableClause("receiver_receipts").update()
 """It is never executed. The `RoutingSession` of SQLAlchemy's documentation would send an INSERT to a replica."""
@@ -28,11 +36,12 @@ class AmbiguousBind(TypeError):
 
 
 class Destination(NamedTuple):
-    """Where the connections of an engine lead, compared with the receiver's, and whether they commit by themselves."""
+    """Where the connections of an engine lead, compared with the receiver's, and how they isolate transactions."""
 
     is_our_server: bool
     has_our_name: bool
-    has_autocommit: bool
+    isolation_level: str = ""
+    """As SQLAlchemy names it, so it can be AUTOCOMMIT."""
 
     @property
     def may_follow_failover(self) -> bool:
@@ -83,7 +92,7 @@ def declared_binds(session: Any) -> Mapping[object, Engine | Connection]:
 def known_destination(engine: Engine, ours: Application | Server) -> Destination | None:
     """Return what `destination_of` would, if that needs no connection."""
     if engine.dialect.name != "mysql":
-        return Destination(is_our_server=False, has_our_name=False, has_autocommit=False)
+        return Destination(is_our_server=False, has_our_name=False)
     answer = _answers.get(engine)
     if answer is None or answer.compared_with != ours:  # after a failover, ours is another server
         return None
@@ -101,31 +110,40 @@ def ask_destination(engine: Engine, ours: Application | Server) -> Destination:
 
     This blocks, or needs a greenlet if the engine is async. The answer is kept.
     """
-    destination, driver_error = None, engine.dialect.loaded_dbapi.Error
-    with engine.connect() as pooled:
+    destination = None
+    with connection_of(engine, engine.pool) as pooled:
         try:
-            destination = _ask(pooled, ours)
-        except driver_error:
+            destination = _ask(pooled, engine, ours)
+        except engine.dialect.loaded_dbapi.Error:
             pooled.invalidate()
     if destination is None or destination.may_follow_failover:
         # The pool can still have connections to a former primary. It is the application's, so it is left as it is.
         pool = engine.pool.recreate()
         try:
-            with Connection(engine, pool.connect()) as new:
-                destination = _ask(new, ours)
-        except driver_error as error:
-            raise DBAPIError.instance(None, None, error, driver_error) from error
+            with connection_of(engine, pool) as new:
+                destination = _ask(new, engine, ours)
         finally:
             pool.dispose()
     _answers[engine] = _Answer(destination, ours, monotonic())
     return destination
 
 
-def _ask(connection: Connection, ours: Application | Server) -> Destination:
+@contextmanager
+def connection_of(engine: Engine, pool: Pool) -> Iterator[PoolProxiedConnection]:
+    """Yield a bare connection, whose queries no listener takes for the application's. Raises SQLAlchemy's errors."""
+    driver_error = engine.dialect.loaded_dbapi.Error
+    try:
+        with closing(pool.connect()) as connection:
+            yield connection
+    except driver_error as error:
+        raise DBAPIError.instance(None, None, error, driver_error) from error
+
+
+def _ask(connection: PoolProxiedConnection, engine: Engine, ours: Application | Server) -> Destination:
     from orbit.mysql.connection.session import SERVER_ID  # a process that only sends tasks needs no driver of ours
 
-    # A bare cursor, because neither the application's listeners nor `watch` should take this for a read.
-    with closing(connection.connection.cursor()) as cursor:
-        cursor.execute(f"SELECT {SERVER_ID}, DATABASE(), @@autocommit")
-        ((server, database, autocommit),) = cursor.fetchall()
-    return Destination(server == ours.server_id, database == ours.database, bool(autocommit))
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(f"SELECT {SERVER_ID}, DATABASE(), IF(@@autocommit, 'AUTOCOMMIT', @@transaction_isolation)")
+        ((server, database, level),) = cursor.fetchall()
+    level = engine.get_execution_options().get("isolation_level", level)
+    return Destination(server == ours.server_id, database == ours.database, level)

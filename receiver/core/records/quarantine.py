@@ -172,6 +172,9 @@ DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
     f" AND NOT {IS_STORED}"
 )
+WITH_DETAIL_AMONG: Final = sql(
+    f"SELECT /*+ INDEX(q by_event) */ event_id, detail {_FROM_SCOPE} AND event_id IN ($ids) AND detail LIKE $pattern"
+)
 EVER_DISCARDED: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
 )

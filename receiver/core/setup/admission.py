@@ -23,8 +23,10 @@ import msgspec
 
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
+from receiver.core.inbox.attempts import attempt_of
+from receiver.core.inbox.calls import left_rows
 from receiver.core.inbox.outcome import ProbablyHandled
-from receiver.core.records import state, unhandled
+from receiver.core.records import quarantine, state, unhandled
 from receiver.core.records.outbox.earlier_tasks import parse_rows_without_task, query_rows_without_task
 from receiver.core.records.rebuilds import HOLD_NOTE, parse_hold
 from receiver.core.records.state import SHARED_OWNER
@@ -141,6 +143,9 @@ class Admission:
         if transaction.is_oceanbase and settings.handler is not None:
             transaction.check_last(partial(self.check_notes, transaction))
         queries = self._queries_for_notes()
+        if retried := self._retried_without_operator(events):
+            parameters = {**settings.scope, "ids": list(retried), "pattern": left_rows.CAUSE_PATTERN}
+            queries.append((quarantine.WITH_DETAIL_AMONG, parameters))
         # An embedded Orbit loses its tasks together with their rows in the outbox.
         if queries and settings.handler is not None and not settings.embedded:
             queries += query_rows_without_task(settings.scope["queue_id"], (event.key for event in events))
@@ -150,15 +155,26 @@ class Admission:
         """Raise Refusal like `check`, or return the errors of events that are too old, or whose key was reused."""
         pruned_until = self._judge_notes(answers[:1])
         errors: dict[str, Exception] = {}
+        if retried := self._retried_without_operator(events):
+            _notes, held, *others = answers
+            errors = {event_id: left_rows.still_held(retried[event_id], detail) for event_id, detail in held.rows}
+            answers = [_notes, *others]
         if rows := parse_rows_without_task(answers[1:]):
             unnamed = (event for event in events if not self._requested.get(event.event_id))
-            errors = refuse_results_of_lost_orders(unnamed, rows)
+            errors |= refuse_results_of_lost_orders(unnamed, rows)
         if pruned_until is None or self._settings.handler is None:
             return errors
         # Pruning has deleted the inbox rows of events this old, so the inbox cannot recognise such an event as a
         # duplicate, and the handler would get it twice. Only an Orbit that was restored from a backup delivers one.
         too_old = {event.event_id for event in events if event.occurred_at <= pruned_until}
         return errors | {event_id: ProbablyHandled(_PRUNED_REASON) for event_id in too_old - self._requested.keys()}
+
+    def _retried_without_operator(self, events: Sequence[Event]) -> dict[str, Event]:
+        """Return, by their ids, the events whose earlier call may have left rows; see `left_rows`."""
+        if not self._reads_notes or self._settings.handler is None:
+            return {}
+        not_first = (event for event in events if attempt_of(event.event_id) != 1)
+        return {event.event_id: event for event in not_first if event.event_id not in self._requested}
 
     async def check_notes(self, transaction: Transaction) -> None:
         """Raise Refusal after a rename, during a rebuild, or if only another instance has a handler."""

@@ -17,8 +17,8 @@ from orbit.mysql.checks.server import Problem, Requirements, check_settings, exp
 from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
 from orbit.mysql.connection.session import COLLATION
 from orbit.mysql.errors import StatementFailed
+from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
-from receiver.core.handler.sql.nontransactional import look_up_nontransactional_tables
 from receiver.core.records.schema import (
     SHAPES,
     metadata,
@@ -41,6 +41,12 @@ INIT_ADVICE: Final = "run: receiver init"
 USE_INNODB: Final = "if your function writes to them, run: ALTER TABLE ... ENGINE = InnoDB"
 
 _MAX_NAMED_TABLES: Final = 10
+_WITHOUT_ROLLBACK: Final = Statement(
+    "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'"  # noqa: S608
+    " AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')"
+    " AND ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS = 'NO')"
+    f" ORDER BY TABLE_SCHEMA, TABLE_NAME LIMIT {_MAX_NAMED_TABLES}"
+)
 
 _DEFAULT_UTF8MB3: Final = frozenset({"collation_connection=utf8mb3_general_ci", "collation_connection=utf8_general_ci"})
 """Django before 5.2 connects like this by default, and utf8mb4 has all its characters. Older servers call it utf8."""
@@ -91,8 +97,7 @@ def _judge_further_tables(found: Mapping[str, TableShape]) -> Iterator[Problem]:
 
 async def tables_without_rollback(transaction: Transaction) -> str:
     """Return the names of the first tables whose changes no transaction undoes, or an empty text."""
-    tables = await look_up_nontransactional_tables(transaction)
-    return ", ".join(".".join(name) for name in tables.names[:_MAX_NAMED_TABLES])
+    return ", ".join(map(".".join, await transaction.fetch(_WITHOUT_ROLLBACK)))
 
 
 async def check_session(transaction: Transaction) -> None:
@@ -119,16 +124,12 @@ async def find_settings_left_out(transaction: Transaction) -> tuple[str, str] | 
     return None
 
 
-async def check_handler_tables(lane: Lane) -> None:
-    """Warn of other session settings, and look up the tables without rollback, which a handler may not write.
-
-    Raises NotCommitted and DatabaseRefused.
-    """
+async def check_handler_session(lane: Lane) -> None:
+    """Warn of other session settings. Raises NotCommitted and DatabaseRefused."""
     await lane.read(check_session, budget_s=CALL_TIMEOUT_S)
     if left_out := await lane.read(find_settings_left_out, budget_s=CALL_TIMEOUT_S):
         reason, todo = left_out
         _log.warning("session settings left out", reason=reason, todo=todo)
-    await lane.read(look_up_nontransactional_tables, budget_s=CALL_TIMEOUT_S)
 
 
 async def check_essentials(lane: Lane) -> None:

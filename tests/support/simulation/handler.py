@@ -91,6 +91,8 @@ async def _take_effect(result, session):
 
 
 class Pipeline:
+    must_be_undoable = False
+
     def __init__(self, transaction):
         self._transaction = transaction
         self.first_sent_at = None

@@ -8,7 +8,7 @@ does it if an exception closes the session, because that is a usual way to roll 
 
 Two kinds of session are also checked for what they have flushed:
 
-- A joined one must not be closed with rows if it has never committed any.
+- A joined one must not be closed with rows that it has not committed.
 - One that is bound to `transaction.connection` without a savepoint cannot undo its rows, although closing it should.
 
 The `after_commit` listeners of any session on that connection wait for the real COMMIT, as those of a joined one do.
@@ -23,19 +23,20 @@ from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from sqlalchemy import Connection, Engine, event
-from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.orm.attributes import instance_state
 from sqlalchemy.util import greenlet_spawn
 
+from orbit.mysql.connection.session import SERVER_ID
 from receiver.core.handler.checks.background_work import active_call
 from receiver.core.handler.checks.factories import find_missing_rule
-from receiver.core.handler.checks.watch import SERVER_AND_DATABASE, find_user_line
+from receiver.core.handler.checks.watch import find_user_line
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.mistakes import JOIN
-from receiver.core.handler.sessions.after_commit import WaitingListeners
 from receiver.core.handler.sessions.engine import is_handler_connection, is_handler_session
+from receiver.core.handler.sql.dbapi import own_queries
 from receiver.core.handler.sql.guard import NotAllowed
+from receiver.core.orm.closing import CloseObserver, observe_closing
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -51,7 +52,7 @@ _UNWRITTEN: Final = (
     f"a session of your own has unwritten changes at {{line}}: use it inside {JOIN}, and call its commit(), or its"
     " rollback() to discard them"
 )
-_UNCOMMITTED: Final = "a joined session is closed at {line}, but has never committed: call its commit() or rollback()"
+_UNCOMMITTED: Final = "a joined session is closed at {line}, and has uncommitted rows: call its commit() or rollback()"
 _CANNOT_UNDO: Final = (
     f"a session on transaction.connection is closed at {{line}}, and cannot undo its uncommitted rows: use {JOIN}"
 )
@@ -74,7 +75,6 @@ class OwnSessions:
         """The objects whose changes were dropped, each with the user's line."""
         self._merged: set[InstanceState[Any]] = set()
         self._without_savepoint: dict[Session, _Flushes] = {}
-        self._on_our_connection: dict[Session, WaitingListeners] = {}
         self._refusal: str | None = None
         self._uses_handlers_session = False
 
@@ -88,14 +88,11 @@ class OwnSessions:
         self._connections.clear()
         self._in_background.clear()
         self._without_savepoint.clear()
-        while self._on_our_connection:
-            _session, listeners = self._on_our_connection.popitem()
-            listeners.restore()
         with suppress(ValueError):  # the garbage collector closes an abandoned call in another context
             _OWN_SESSIONS.reset(self._token)
 
     def on_use(self, session: Session) -> None:
-        if not is_handler_session(session) and not _is_exempt(self._call):
+        if not is_handler_session(session):
             self._open.setdefault(session, sys.exception())
             if CURRENT_CALL.get() is None:
                 self._in_background.add(session)
@@ -105,17 +102,12 @@ class OwnSessions:
         self._uses_handlers_session |= is_handler_session(session) and self._call.has_given_session
         if is_handler_connection(connection) and not is_handler_session(session):
             self._call.dbapi.leave_batch()
-            if not isinstance(session.dispatch.after_commit, WaitingListeners):
-                self._on_our_connection[session] = WaitingListeners(session, self._call, on_commit=self._on_commit)
+            self._call.commit_listeners.watch(session)
         if session in self._open:
             self._connections[session, connection.engine] = connection
             has_no_savepoint = is_handler_connection(connection) and not connection.in_nested_transaction()
             if has_no_savepoint and session not in self._without_savepoint:
                 self._without_savepoint[session] = _Flushes(session)
-
-    def _on_commit(self, session: Session) -> None:
-        if (flushes := self._without_savepoint.get(session)) is not None and not session.in_nested_transaction():
-            flushes.are_uncommitted, flushes.follow_a_commit = False, True
 
     def on_attach(self, session: Session, state: InstanceState[Any]) -> None:
         self._dropped.pop(state, None)
@@ -127,16 +119,20 @@ class OwnSessions:
             self._merged.add(state)
             self._merged.update(related for _, _, related, _ in state.mapper.cascade_iterator("merge", state))
 
-    def on_close(self, session: Session) -> None:
-        is_normal_end = session in self._open and sys.exception() in (None, self._open[session])
+    def on_close(self, session: Session, error: BaseException | None) -> None:
+        is_normal_end = session in self._open and error in (None, self._open[session])
         if is_normal_end and (changes := self._changes_to_our_database(session)):
             self._dropped.update(dict.fromkeys(changes, find_user_line(self._call)))
         flushes = self._without_savepoint.get(session)
-        if is_normal_end and any(join.would_lose_all_rows(session) for join in self._call.joins):
+        if is_normal_end and any(join.has_uncommitted_rows(session) for join in self._call.joins):
             self._refuse(_UNCOMMITTED)
         elif flushes and flushes.are_uncommitted and (flushes.follow_a_commit or not is_normal_end):
             self._refuse(_CANNOT_UNDO)
         self.forget(session)
+
+    def on_async_close(self, session: Session, error: BaseException | None) -> None:
+        if error not in (None, self._open.get(session)):
+            self.forget(session)
 
     def forget(self, *sessions: Session) -> None:
         for session in sessions:
@@ -184,8 +180,8 @@ class OwnSessions:
             return False
         tables: Sequence[Any] = mapper.tables
         try:
-            with self._connect(session, bind) as connection:
-                server, database = connection.exec_driver_sql(SERVER_AND_DATABASE).one()
+            with own_queries(), self._connect(session, bind) as connection:
+                server, database = connection.exec_driver_sql(f"SELECT {SERVER_ID}, DATABASE()").one()
                 databases = {connection.schema_for_object(table) or database for table in tables}
         except Exception:  # noqa: BLE001 - the server cannot be reached, or is not MySQL
             return False
@@ -206,13 +202,14 @@ class _Flushes:
     def __init__(self, session: Session) -> None:
         self.are_uncommitted = self.follow_a_commit = False
         event.listen(session, "after_flush", self._on_flush)
+        event.listen(session, "after_commit", self._on_commit)
+
+    def _on_commit(self, session: Session) -> None:
+        if not session.in_nested_transaction():
+            self.are_uncommitted, self.follow_a_commit = False, True
 
     def _on_flush(self, *_: object) -> None:
         self.are_uncommitted = True
-
-
-def _is_exempt(call: CallScope) -> bool:
-    return call.mistakes.accept_outside_writes and not call.joins
 
 
 def _mysql_bind(session: Session, mapper: Mapper[Any]) -> Engine | Connection | None:
@@ -239,13 +236,8 @@ def install_session_hooks() -> None:
     event.listen(Session, "after_transaction_create", _on_begin)
     event.listen(Session, "after_begin", _on_connect)
     event.listen(Session, "after_attach", _on_attach, raw=True)
-    # SQLAlchemy has no event for a merge, and none before `close` forgets the changes.
-    for owner, name, wrap in (
-        (Session, "close", _wrap_close),
-        (Session, "merge", _wrap_merge),
-        (AsyncSession, "__aexit__", _wrap_async_exit),
-    ):
-        setattr(owner, name, wrap(getattr(owner, name)))
+    Session.merge = _wrap_merge(Session.merge)  # type: ignore[method-assign]  # SQLAlchemy has no event for it
+    observe_closing(_Closing())
 
 
 def _on_begin(session: Session, _transaction: SessionTransaction) -> None:
@@ -263,16 +255,14 @@ def _on_attach(session: Session, state: InstanceState[Any]) -> None:
         sessions.on_attach(session, state)
 
 
-def _wrap_close(original: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(original)
-    def close(self: Session) -> None:
-        try:
-            if sessions := _current():
-                sessions.on_close(self)
-        finally:
-            original(self)
+class _Closing(CloseObserver):
+    def before_close(self, session: Session, error: BaseException | None) -> None:
+        if sessions := _current():
+            sessions.on_close(session, error)
 
-    return close
+    def before_async_close(self, session: Session, error: BaseException | None) -> None:
+        if sessions := _current():
+            sessions.on_async_close(session, error)
 
 
 def _wrap_merge(original: Callable[..., Any]) -> Callable[..., Any]:
@@ -284,15 +274,3 @@ def _wrap_merge(original: Callable[..., Any]) -> Callable[..., Any]:
         return merged
 
     return merge
-
-
-def _wrap_async_exit(original: Callable[..., Any]) -> Callable[..., Any]:
-    """An async session is closed in another asyncio task, where `sys.exception` does not show the block's exception."""
-
-    @wraps(original)
-    async def leave(self: AsyncSession, type_: object, value: object, traceback: object) -> None:
-        if type_ is not None and (sessions := _current()):
-            sessions.forget(self.sync_session)
-        await original(self, type_, value, traceback)
-
-    return leave

@@ -7,42 +7,41 @@ each statement. All hooks are installed once for the process, and do nothing for
 from __future__ import annotations
 
 import sys
-from contextlib import contextmanager, suppress
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, Final
 
 from greenlet import getcurrent
-from sqlalchemy import Engine, event
 
-from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
+from receiver.core import passed_work
 from receiver.core.after_import import call_after_import
 from receiver.core.handler.checks.awaits import install_unawaited_hook
-from receiver.core.handler.checks.background_work import (
-    BACKGROUND_WORK,
-    STATEMENT_CHECK,
-    active_call,
-    install_thread_hooks,
-    stack_lines,
-)
+from receiver.core.handler.checks.background_work import BACKGROUND_WORK, active_call, mark_as_work_of_call, stack_lines
+from receiver.core.handler.checks.left_tasks import create_and_note
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE, JOIN, Mistake, MistakeKind
 from receiver.core.handler.sql.cursor import Cursor
-from receiver.core.handler.sql.guard import NotAllowed, is_write
+from receiver.core.handler.sql.dbapi import is_own_query
+from receiver.core.handler.sql.guard import NotAllowed
+from receiver.core.orm.watch import OBSERVERS, STATEMENT_CHECK, is_for_database
+from receiver.core.orm.writes import is_write
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Sequence
 
-    from orbit.mysql.connection.application import Application, Server
+    from sqlalchemy import Connection
+
     from receiver.core.handler.function import UserFunction
     from receiver.core.handler.scope import CallScope
-
-SERVER_AND_DATABASE: Final = f"SELECT {SERVER_ID}, DATABASE()"
 
 _DJANGO_CURSORS: Final = "django.db.backends.utils"
 _OUTSIDE_WRITE_MESSAGE: Final = (
     "a write through another connection would not commit with the event: use the handler's transaction, or your own"
     f" session inside {JOIN}, in the handler's own thread. If the write may be repeated, set {ACCEPT_VARIABLE}=1"
+)
+STALE_READ: Final = (
+    "another connection cannot see what a joined session has committed, because the real COMMIT comes later: read"
+    f" through a session inside {JOIN}, and in its thread"
 )
 
 
@@ -50,25 +49,12 @@ def install_hooks() -> None:
     """Install the hooks that are not installed yet. Django's hook can only be installed once Django is imported."""
     install_unawaited_hook()
     _install_sqlalchemy_hook()
-    install_thread_hooks()
+    passed_work.follow_threads(mark_as_work_of_call)
+    passed_work.follow_tasks(create_and_note)
     if hasattr(sys.modules.get(_DJANGO_CURSORS), "CursorWrapper"):
         _install_django_hook()
     else:
         _install_import_hook()
-
-
-@contextmanager
-def checking_statements(check: Callable[[Any, Any, str], None]) -> Iterator[None]:
-    """Outside of a handler, call `check` before each statement that a block or its threads send to any MySQL.
-
-    It gets SQLAlchemy's or Django's connection, the cursor and the SQL.
-    """
-    install_hooks()
-    token = STATEMENT_CHECK.set(check)
-    try:
-        yield
-    finally:
-        STATEMENT_CHECK.reset(token)
 
 
 def report_late_write(call: CallScope, function: UserFunction) -> None:
@@ -81,16 +67,11 @@ def report_late_write(call: CallScope, function: UserFunction) -> None:
 
 @cache
 def _install_sqlalchemy_hook() -> None:
-    def before(cursor: Any, statement: str, *rest: Any) -> None:
-        # The three events have different arguments, but the last is always SQLAlchemy's execution context.
+    def before(connection: Connection, cursor: Any, sql: str) -> None:
         if not isinstance(cursor, Cursor):
-            context = rest[-1]
-            _before_outside_statement(
-                context.root_connection, cursor, statement, is_mysql=context.dialect.name == "mysql"
-            )
+            _before_outside_statement(cursor, sql, is_mysql=connection.dialect.name == "mysql")
 
-    for name in ("do_execute", "do_execute_no_params", "do_executemany"):
-        event.listen(Engine, name, before)
+    OBSERVERS.append(before)
 
 
 @cache
@@ -109,18 +90,22 @@ def _install_django_hook() -> None:
     @wraps(execute)
     def watched(self: Any, sql: object, *arguments: Any, **options: Any) -> Any:
         if not isinstance(getattr(self.cursor, "cursor", None), Cursor):
-            _before_outside_statement(self.db, self.cursor, sql, is_mysql=self.db.vendor == "mysql")
+            is_mysql = self.db.vendor == "mysql"
+            if is_mysql and (check := STATEMENT_CHECK.get()) is not None:
+                check(self.db, self.cursor, str(sql))
+            _before_outside_statement(self.cursor, str(sql), is_mysql=is_mysql)
         return execute(self, sql, *arguments, **options)
 
     cursors._execute_with_wrappers = watched  # noqa: SLF001
 
 
-def _before_outside_statement(sender: object, cursor: Any, sql: object, *, is_mysql: bool) -> None:
-    if is_mysql and (check := STATEMENT_CHECK.get()) is not None:
-        check(sender, cursor, str(sql))
-    elif is_mysql:
-        _check_outside_write(cursor, str(sql))
+def _before_outside_statement(cursor: Any, sql: str, *, is_mysql: bool) -> None:
+    if is_mysql:
+        _check_outside_write(cursor, sql)
     if (call := active_call()) is not None:
+        may_be_stale = is_mysql and call.peers.have_committed_rows and not (is_own_query() or is_write(sql))
+        if may_be_stale and _is_for_our_database(call, cursor, sql):
+            call.dbapi.refuse(STALE_READ)
         # A thread that the handler has started must not wait for the event loop, which may be waiting for that thread.
         call.dbapi.use_elsewhere(may_block=CURRENT_CALL.get() is not None)
 
@@ -136,7 +121,7 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
         call = work.call
     if call is None:
         return
-    if call.mistakes.accept_outside_writes or not writes_to(call.dbapi.application, cursor, sql):
+    if call.mistakes.accept_outside_writes or not (is_write(sql) and _is_for_our_database(call, cursor, sql)):
         return
     if work is None:
         if not call.succeeded:
@@ -153,15 +138,8 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     call.report(Mistake(MistakeKind.OUTSIDE_WRITE, find_user_line(call, work.lines)))
 
 
-def writes_to(ours: Application | Server, cursor: Any, sql: str) -> bool:
-    """Whether a statement for this cursor writes to our database. It asks, because a server has many addresses."""
-    if not is_write(sql):
-        return False
-    server = database = None
-    with suppress(Exception):  # after an error, the server is not MySQL, or the statement itself will fail too
-        cursor.execute(SERVER_AND_DATABASE)
-        ((server, database),) = cursor.fetchall()
-    return server == ours.server_id and (database == ours.database or f"{ours.database}." in sql.replace("`", ""))
+def _is_for_our_database(call: CallScope, cursor: Any, sql: str) -> bool:
+    return is_for_database(cursor, sql, call.dbapi.application.server_id, call.dbapi.application.database)
 
 
 def find_user_line(call: CallScope, started_at: Sequence[str] = ()) -> str:

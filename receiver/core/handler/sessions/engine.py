@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NoReturn
-from weakref import WeakKeyDictionary
 
 from sqlalchemy import URL, Connection, Engine, event
 from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
@@ -23,8 +22,6 @@ from receiver.core.handler.transaction import OnlyAsync
 if TYPE_CHECKING:
     from sqlalchemy.orm import SessionTransaction
 
-    from receiver.core.handler.sessions.joined_dbapi import JoinedConnection
-
 QUEUED_FLUSH: Final[ContextVar[tuple[GuardedConnection, Queued] | None]] = ContextVar("receiver_flush", default=None)
 """Set while a session is flushed by code that cannot wait. The statements of that flush are then queued."""
 
@@ -34,9 +31,6 @@ _FLUSH_FIRST: Final = (
 )
 
 _NOT_COPIED: Final = frozenset({"isolation_level", "compiled_cache"})
-
-_stand_ins: Final[WeakKeyDictionary[Engine, tuple[AsyncEngine, Engine]]] = WeakKeyDictionary()
-"""For an engine of the application, the handlers' engine and its copy with the options of the application's."""
 
 
 def create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
@@ -56,17 +50,6 @@ def create_connection(engine: AsyncEngine, dbapi: GuardedConnection) -> Connecti
     connection = _Connection(engine.sync_engine, dbapi)
     connection.dbapi = dbapi
     connection.begin()
-    return connection
-
-
-def create_joined_connection(engine: AsyncEngine, replaced: Engine, dbapi: JoinedConnection) -> Connection:
-    """Create the connection that a joined session gets instead of one from the engine `replaced`."""
-    made_from, stand_in = _stand_ins.get(replaced, (None, None))
-    if stand_in is None or made_from is not engine:
-        stand_in = with_options_of(replaced, engine.sync_engine)
-        _stand_ins[replaced] = engine, stand_in
-    connection = _JoinedConnection(stand_in, dbapi)
-    connection.joined = dbapi
     return connection
 
 
@@ -169,23 +152,9 @@ class _Dialect(MySQLDialect_aiomysql):
         else:
             cursor.executemany_later(statement, parameters, context.queued)
 
-    def do_savepoint(self, connection: Any, name: str) -> None:
-        if isinstance(connection, _JoinedConnection):
-            connection.joined.set_savepoint(name)
-        else:
-            super().do_savepoint(connection, name)  # type: ignore[no-untyped-call]
-
-    def do_release_savepoint(self, connection: Any, name: str) -> None:
-        if isinstance(connection, _JoinedConnection):
-            connection.joined.release_savepoint(name)
-        else:
-            super().do_release_savepoint(connection, name)  # type: ignore[no-untyped-call]
-
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
-        if isinstance(connection, _JoinedConnection):
-            connection.joined.roll_back_to_savepoint(name)
         # Once MySQL's transaction is over, so is any savepoint that the handler has left open, and nothing is sent.
-        elif not connection.dbapi.is_reporting_outcome:
+        if not connection.dbapi.is_reporting_outcome:
             super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
 
@@ -224,10 +193,6 @@ class _RefusesToEnd:
 
 class _Connection(_RefusesToEnd, Connection):
     pass
-
-
-class _JoinedConnection(Connection):
-    joined: JoinedConnection
 
 
 class _Session(_RefusesToEnd, Session):

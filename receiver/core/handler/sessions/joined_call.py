@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from receiver.core.handler.sql.queued import Queued
     from receiver.core.handler.threads import HandlerThread
     from receiver.core.inbox.calls.run import TransactionOutcome
+    from receiver.core.orm.after_commit import CommitListeners
 
 
 class JoinedCall(Protocol):
@@ -25,5 +26,11 @@ class JoinedCall(Protocol):
 
     @property
     def joins(self) -> list[Any]: ...
+
+    @property
+    def peers(self) -> Any: ...
+
+    @property
+    def commit_listeners(self) -> CommitListeners: ...
 
     def new_queued(self) -> Queued: ...

@@ -3,12 +3,14 @@
 Its statements go to the call's connection, after a savepoint that stands for BEGIN. `rollback` returns to that
 savepoint, and `commit` gives it up. Both are queued, and so cost no round trip.
 
-A savepoint cannot undo one session's rows and keep those that something else has written since. Such a rollback fails
-the event. So that a session which has only read never gets there, its savepoint moves along until its first write.
+All share one transaction, in which nothing can hide one's uncommitted rows from another. So while one has such rows,
+the others are refused. And a savepoint cannot undo them without what `transaction` has written since, so that rollback
+fails the event. To spare a session which has only read, its savepoint moves along until it changes rows.
 """
 
 from __future__ import annotations
 
+import re
 from contextlib import contextmanager
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -16,12 +18,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from sqlalchemy.pool import PoolProxiedConnection
 
 from receiver.core.handler.sql.cursor import Cursor, class_like
-from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS
-from receiver.core.handler.sql.guard import NotAllowed, Savepoint, is_write
+from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS, is_own_query
+from receiver.core.handler.sql.guard import NotAllowed, Savepoint, Unsupported
 from receiver.core.handler.sql.pipeline import Outgoing
+from receiver.core.orm.writes import first_word, is_write
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from orbit.mysql.connection.driver import Result
     from receiver.core.handler.sessions.joined_call import JoinedCall
@@ -29,8 +32,17 @@ if TYPE_CHECKING:
 
 _UNDOES_OTHERS: Final = (
     "the rollback of a joined session would also undo what was written beside it: commit or roll back the session"
-    " before you write through another session or through `transaction`, or submit a task"
+    " before you write through `transaction`, or submit a task"
 )
+
+_SEES_OTHERS: Final = (
+    "another session or connection has uncommitted rows, which this one would see inside the handler's transaction:"
+    " use that session here too, or commit it first"
+)
+_NOT_SERIALIZABLE: Final = (
+    "a handler's transaction is READ COMMITTED, and cannot become SERIALIZABLE: lock what you read with FOR UPDATE"
+)
+_USER_VARIABLE: Final = re.compile(r"(?<!@)@(?!@)")
 
 _numbers: Final = count(1)
 
@@ -52,30 +64,30 @@ class EnclosingSavepoints:
 
 
 class Peers:
-    """The connections of a block's sessions that are in a transaction, and the one that has sent last."""
+    """The joined connections of a call that are not closed, and the one that has sent last."""
 
     def __init__(self) -> None:
         self.open: set[JoinedConnection] = set()
         self.last_sender: JoinedConnection | None = None
+        self.have_committed_rows = False
 
 
 class _Mark(NamedTuple):
-    """One of a session's savepoints, and what a rollback to it restores.
-
-    `undisturbed` are the savepoints of other sessions after which nobody else had written when this one was set.
-    """
+    """One of a session's savepoints, and what a rollback to it restores."""
 
     savepoint: Savepoint
-    undisturbed: list[Savepoint]
     had_changed_rows: bool
 
 
 class JoinedConnection(PoolProxiedConnection):
-    """With `has_autocommit`, the application expects that a rollback undoes nothing."""
+    """It also stands for its record in the pool. `on_close` is called once, and can still send statements."""
 
-    def __init__(self, call: JoinedCall, peers: Peers, *, has_autocommit: bool) -> None:
-        self._call, self._dbapi, self._peers = call, call.dbapi, peers
-        self._has_autocommit = has_autocommit
+    def __init__(self, call: JoinedCall, isolation_level: str) -> None:
+        self._call, self._dbapi, self._peers = call, call.dbapi, call.peers
+        self.set_isolation_level(isolation_level)
+        self.on_close: Callable[[], object] = lambda: None
+        self.is_connecting = False
+        """Whether the pool's listeners of `connect` are running."""
         self.application, self.guard, self.escape = call.dbapi.application, call.dbapi.guard, call.dbapi.escape
         self.dbapi_connection = self.driver_connection = self
         self._info: dict[Any, Any] = {}
@@ -83,7 +95,11 @@ class JoinedConnection(PoolProxiedConnection):
         """The name of its savepoint. It also keeps the names of `begin_nested()` apart from other sessions'."""
         self._marks: dict[str, _Mark] = {}
         self._enclosing = EnclosingSavepoints()
-        self._has_written = self._has_changed_rows = self._has_committed_rows = False
+        self._has_changed_rows = False
+        self._peers.open.add(self)
+
+    def __getattr__(self, name: str) -> Any:
+        raise Unsupported(name)
 
     @property
     def is_valid(self) -> bool:
@@ -98,9 +114,20 @@ class JoinedConnection(PoolProxiedConnection):
         return [mark.savepoint for mark in self._marks.values()]
 
     @property
-    def would_lose_all_rows(self) -> bool:
-        """Whether the session has changed rows, but has never committed any."""
-        return self._has_changed_rows and not (self._has_committed_rows or self._has_autocommit)
+    def has_uncommitted_rows(self) -> bool:
+        return self._has_changed_rows
+
+    def set_isolation_level(self, level: str) -> None:
+        """With AUTOCOMMIT, the application expects that a rollback undoes nothing."""
+        if level.upper() == "SERIALIZABLE":
+            self._dbapi.refuse(_NOT_SERIALIZABLE)
+        self._has_autocommit = level.upper() == "AUTOCOMMIT"
+
+    def get_autocommit(self) -> bool:
+        return False
+
+    def ping(self, *_: object, **__: object) -> None:
+        """Do nothing, because the receiver repeats the call if its connection is lost."""
 
     def character_set_name(self) -> str:
         return self._dbapi.character_set_name()
@@ -109,15 +136,17 @@ class JoinedConnection(PoolProxiedConnection):
         return class_like(cursor or cursorclass, Cursor)(self)
 
     def send(self, statements: Sequence[Outgoing]) -> list[Result]:
+        if self.is_connecting:
+            statements = [Outgoing("DO 0") if _sets_settings(each.sql) else each for each in statements]
         with self._sending(statements) as writes:
             results = self._dbapi.send(statements)
-        self._has_changed_rows |= writes and any(result.affected_rows for result in results)
+            self._has_changed_rows |= writes and any(result.affected_rows for result in results)
         return results
 
     def send_later(self, statements: Sequence[Outgoing], queued: Queued) -> None:
         with self._sending(statements) as writes:
             self._dbapi.send_later(statements, queued)
-        self._has_changed_rows |= writes
+            self._has_changed_rows |= writes
 
     def set_savepoint(self, name: str) -> None:
         """Do the work of `begin_nested()`."""
@@ -133,19 +162,23 @@ class JoinedConnection(PoolProxiedConnection):
         self.release_savepoint(name)
 
     def commit(self) -> None:
-        self._has_committed_rows |= self._has_changed_rows
+        self._peers.have_committed_rows |= self._has_changed_rows
         self._end()
 
     def rollback(self) -> None:
-        if not self._has_autocommit:
-            self._roll_back_to(self._name)
+        self._roll_back_to(self._name)
         self._end()
 
     def close(self) -> None:
-        self.rollback()
+        if self in self._peers.open:
+            self.rollback()
+            self.on_close()
+            self.rollback()
+            self._peers.open.discard(self)
 
     def _close_special(self, transaction_reset: bool = False) -> None:
         """SQLAlchemy's Connection calls this instead of `close` if it has just rolled back."""
+        self.close()
 
     def invalidate(self, e: BaseException | None = None, soft: bool = False) -> None:
         self._dbapi.invalidate(e, soft)
@@ -153,7 +186,7 @@ class JoinedConnection(PoolProxiedConnection):
     @property
     def _has_savepoints_in_place(self) -> bool:
         """Whether its savepoints must stay where they are, or have nothing after them but its own statements."""
-        if self._has_written:
+        if self._has_changed_rows:
             return True
         mark = self._marks.get(self._name)
         if mark is None or mark.savepoint.has_outside_write:
@@ -161,27 +194,27 @@ class JoinedConnection(PoolProxiedConnection):
         return self._peers.last_sender is self and not self._enclosing.have_ended
 
     def _begin(self) -> None:
+        if self not in self._peers.open:
+            self._dbapi.refuse("a connection was used after it was closed, or after the end of its `join` block")
+        if not is_own_query() and any(peer.has_uncommitted_rows for peer in self._peers.open - {self}):
+            self._dbapi.refuse(_SEES_OTHERS)
         if not self._has_savepoints_in_place:
             # Those of `begin_nested()` move too, because MySQL drops all savepoints after the one that it returns to.
             for name in dict.fromkeys([self._name, *self._marks]):
                 self._set_savepoint(name)
             self._enclosing = EnclosingSavepoints()
-        self._peers.open.add(self)
         self._peers.last_sender = self
 
     def _end(self) -> None:
-        self._has_written = self._has_changed_rows = False
+        self._has_changed_rows = False
         self._marks.clear()
-        self._peers.open.discard(self)
 
     def _set_savepoint(self, name: str) -> None:
         with self._inside_own_savepoints():
             self._queue(f"SAVEPOINT {name}")
             savepoint = OPEN_SAVEPOINTS.get()[-1]
         savepoint.unflushed = None  # what `transaction.session` has yet to write is not this session's to undo
-        of_peers = (each for peer in self._peers.open - {self} for each in peer.savepoints)
-        undisturbed = [each for each in of_peers if not each.has_outside_write]
-        self._marks[name] = _Mark(savepoint, undisturbed, self._has_changed_rows)
+        self._marks[name] = _Mark(savepoint, self._has_changed_rows)
 
     def _roll_back_to(self, name: str) -> None:
         """Even after queries there can be something to undo, because a stored function can write.
@@ -198,8 +231,6 @@ class JoinedConnection(PoolProxiedConnection):
         self._queue(f"ROLLBACK TO {name}")
         self._peers.last_sender = self
         self._has_changed_rows = mark.had_changed_rows
-        for of_peer in mark.undisturbed:
-            of_peer.has_outside_write = False  # only this session has written after it, and that is undone
 
     def _queue(self, sql: str) -> None:
         try:
@@ -213,13 +244,15 @@ class JoinedConnection(PoolProxiedConnection):
         """Yield whether the statements write."""
         self._begin()
         writes = any(is_write(statement.sql) for statement in statements)
-        self._has_written |= writes
         with self._inside_own_savepoints():
             try:
                 yield writes
             except Exception:
                 self._has_changed_rows |= writes and len(statements) > 1  # those before the failed one have run
                 raise
+            finally:
+                if self._has_autocommit:
+                    self.commit()
 
     @contextmanager
     def _inside_own_savepoints(self) -> Iterator[None]:
@@ -229,3 +262,8 @@ class JoinedConnection(PoolProxiedConnection):
             yield
         finally:
             OPEN_SAVEPOINTS.reset(token)
+
+
+def _sets_settings(sql: str) -> bool:
+    """A handler has these already, as `engine_settings` has checked."""
+    return first_word(sql) == "SET" and _USER_VARIABLE.search(sql) is None

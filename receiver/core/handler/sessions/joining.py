@@ -1,32 +1,44 @@
-"""`transaction.join`: a block in which the application's own SQLAlchemy sessions use the event's transaction.
+"""`transaction.join`: a block in which the application's own SQLAlchemy engines use the event's transaction.
 
-Each session that chooses an engine for the receiver's database gets a `JoinedConnection` instead. The session keeps its
-class, its listeners and its other engines. Nothing is sent until it runs a statement, so `lock` can still come first.
+In it, an engine for the receiver's database hands out a `JoinedConnection`, to sessions and to any other code. A
+session keeps its class, its listeners and its other engines. No row is read until it runs a statement, so `lock` can
+still come first.
 """
 
 from __future__ import annotations
 
 from contextlib import ExitStack
+from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
-from sqlalchemy import Connection, Engine
+from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import greenlet_spawn
+from sqlalchemy.util.concurrency import in_greenlet
 
-from receiver.core.handler.sessions.after_commit import WaitingListeners
-from receiver.core.handler.sessions.engine import create_joined_connection, is_handler_session
-from receiver.core.handler.sessions.joined_dbapi import JoinedConnection, Peers
-from receiver.core.handler.sql.dbapi import own_queries
-from receiver.core.handler.sql.guard import Advice
-from receiver.core.orm.binding import Connect, SessionBinding, active_binding
-from receiver.core.orm.binds import Destination, ask_destination, bind_of, destination_of, known_destination
+from receiver.core.handler.sessions.engine import is_handler_session
+from receiver.core.handler.sessions.engine_settings import require_same_settings
+from receiver.core.handler.sessions.joined_connection import LentConnection
+from receiver.core.handler.sessions.joined_dbapi import JoinedConnection
+from receiver.core.handler.sessions.pool_events import check_in, check_out
+from receiver.core.handler.sql.dbapi import is_own_query, own_queries
+from receiver.core.handler.sql.guard import Advice, NotAllowed
+from receiver.core.orm.binding import SessionBinding, active_binding
+from receiver.core.orm.binds import (
+    ON_OTHER_SERVER,
+    Destination,
+    ask_destination,
+    bind_of,
+    destination_of,
+    known_destination,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sqlalchemy.orm import SessionTransaction
+    from sqlalchemy import Pool
 
     from receiver.core.handler.sessions.joined_call import JoinedCall
 
@@ -47,6 +59,7 @@ _OTHER_SERVER: Final = (
     f"the joined session's engine leads to another server than the receiver's database: {_POINT_AT_PRIMARY}"
 )
 _CANNOT_CONNECT: Final = Advice(f"the joined session's engine cannot connect. After a failover, {_POINT_AT_PRIMARY}")
+_LEFT_OPEN: Final = "a connection has uncommitted rows at the end of the `join` block: call its commit() or rollback()"
 
 
 class Join(SessionBinding):
@@ -54,18 +67,15 @@ class Join(SessionBinding):
 
     def __init__(self, call: JoinedCall) -> None:
         self.call = call
-        self._peers = Peers()
-        self._sessions: dict[Session, WaitingListeners] = {}
-        self._connections: dict[tuple[Session, Engine], tuple[Connection, JoinedConnection]] = {}
+        self.sessions: list[Session] = []
+        self._connections: dict[JoinedConnection, Session | None] = {}
+        """The open ones, each with the session that has taken it from its engine."""
+        self._used_pools: set[Pool] = set()
         self._registries: set[scoped_session[Any] | async_scoped_session[Any]] = set()
         self._from_factories: set[Session] = set()
 
-    @property
-    def sessions(self) -> list[Session]:
-        return list(self._sessions)
-
-    def would_lose_all_rows(self, session: Session) -> bool:
-        return any(dbapi.would_lose_all_rows for (of, _), (_, dbapi) in self._connections.items() if of is session)
+    def has_uncommitted_rows(self, session: Session) -> bool:
+        return any(joined.has_uncommitted_rows for joined, owner in self._connections.items() if owner is session)
 
     def can_cover(self, session: Session, engine: object) -> bool:
         return isinstance(engine, Engine) and self._is_ours(engine)
@@ -93,40 +103,61 @@ class Join(SessionBinding):
         if not self._is_our_database(destination):
             dbapi.refuse(_OTHER_SERVER if destination.has_our_name else _OTHER_DATABASE)
 
-    def connect(
-        self, transaction: SessionTransaction, default_connect: Connect, bind: Engine | Connection, options: Any
-    ) -> Connection:
-        session = transaction.session
-        if isinstance(bind, Connection):
-            return default_connect(bind, options)
-        if not self._is_ours(bind):
-            for from_factory in self._from_factories:
-                if _default_engine(from_factory) is bind:  # it can depend on what the block has set, such as a tenant
-                    self.check_default_engine(from_factory)
-        if not self._is_ours(bind):  # that check can find that its address has just moved
-            return default_connect(bind, options)
-        self._add(session)
-        connection, _ = self._connections.get((session, bind), (None, None))
-        if connection is None or connection.closed:
-            has_autocommit = self._destination(bind).has_autocommit
-            dbapi = JoinedConnection(self.call, self._peers, has_autocommit=has_autocommit)
-            connection = create_joined_connection(self.call.engine, bind, dbapi)
-            self._connections[session, bind] = connection, dbapi
-        return default_connect(connection, options)
+    def lend(self, engine: Engine) -> JoinedConnection | None:
+        """Return a connection in the event's transaction, or None if the engine keeps its own."""
+        dbapi = self.call.dbapi
+        # Blocking code on the event loop could not wait for our connection.
+        cannot_wait = dbapi.on_loop and not in_greenlet()
+        if cannot_wait or is_own_query() or engine.pool is self.call.engine.sync_engine.pool:
+            return None
+        if not self._is_ours(engine):
+            for session in self._from_factories:
+                if _default_engine(session) is engine:  # it can depend on what the block has set, such as a tenant
+                    self.check_default_engine(session)
+        destination = self._destination(engine)  # that check can find that its address has just moved
+        if not self._is_our_database(destination):
+            if destination.has_our_name:
+                dbapi.refuse(ON_OTHER_SERVER)
+            return None
+        dbapi.leave_batch()
+        require_same_settings(engine, dbapi)
+        joined = JoinedConnection(self.call, destination.isolation_level)
+        self._connections[joined] = None
+        joined.on_close = partial(self._take_back, engine.pool, joined)
+        check_out(engine.pool, joined, is_new=engine.pool not in self._used_pools)
+        self._used_pools.add(engine.pool)
+        return joined
 
-    def close_sessions(self) -> None:
-        """Close all sessions, so that none keeps the event's connection. This undoes what they have not committed."""
+    def _take_back(self, pool: Pool, joined: JoinedConnection) -> None:
+        del self._connections[joined]
+        if not self.call.dbapi.ended:
+            check_in(pool, joined)
+
+    def on_begin(self, session: Session, connection: LentConnection) -> None:
+        if session.bind is connection:  # its transaction and its end are then the caller's
+            self.call.commit_listeners.watch(session)
+        else:
+            self._connections[connection.joined] = session
+            self._add(session)
+
+    def close(self, *, has_raised: bool) -> None:
+        """Close all sessions and connections, so that none keeps ours. This undoes what they have not committed."""
         with ExitStack() as stack:
-            stack.callback(self._clear_registries)
-            for session, listeners in self._sessions.items():
-                stack.callback(listeners.restore)
+            stack.callback(self._close_connections, has_raised=has_raised)
+            stack.callback(self.clear_registries)
+            for session in self.sessions:
                 stack.callback(session.close)
 
+    def _close_connections(self, *, has_raised: bool) -> None:
+        for joined in list(self._connections):
+            if joined.has_uncommitted_rows and not has_raised:
+                self.call.dbapi.fail(NotAllowed(_LEFT_OPEN))
+            joined.close()
+
     def _add(self, session: Session) -> None:
-        if session not in self._sessions:
-            self._sessions[session] = WaitingListeners(session, self.call, self._clear_registries)
-            if (transaction := session.get_transaction()) is not None:  # it may have begun before the block
-                self.take_over(transaction)
+        if session not in self.sessions:
+            self.sessions.append(session)
+            self.call.commit_listeners.watch(session)
 
     def _is_ours(self, engine: Engine) -> bool:
         return self._is_our_database(self._destination(engine))
@@ -139,7 +170,7 @@ class Join(SessionBinding):
         # Each server of an OceanBase cluster has its own id.
         return destination.has_our_name and (destination.is_our_server or self.call.dbapi.transaction.is_oceanbase)
 
-    def _clear_registries(self) -> None:
+    def clear_registries(self) -> None:
         """Do what `remove()` does. Nobody else would, because the scope's thread, task or app context ends."""
         for scoped in self._registries:
             if scoped.registry.has():
@@ -150,10 +181,11 @@ class Join(SessionBinding):
 class JoinBlock(Generic[S]):
     """What `transaction.join` returns. It yields a session from the factory, and closes it at the end."""
 
-    def __init__(self, call: JoinedCall, factory: Callable[[], S]) -> None:
-        self._call, self._factory = call, factory
+    def __init__(self, call: JoinedCall, factory: Callable[[], S], *, defer_listeners: bool) -> None:
+        _hook_into_engines()
+        self._call, self._factory, self._defers_listeners = call, factory, defer_listeners
         self._stack = ExitStack()
-        self._close: Callable[[], object] = lambda: None
+        self._close: Callable[..., object] = lambda **_: None
         self._sessions: Callable[[], list[Session]] = list
 
     def __enter__(self) -> S:
@@ -210,16 +242,44 @@ class JoinBlock(Generic[S]):
             self._stack.enter_context(join.applied())
             self._call.joins.append(join)
             self._stack.callback(self._call.joins.remove, join)
-            self._sessions, self._close = lambda: join.sessions, join.close_sessions
+            self._sessions, self._close = lambda: join.sessions, join.close
         elif session not in join.sessions:  # a scoped session can be that of the outer block
-            self._sessions, self._close = lambda: [session], session.close
+            self._sessions, self._close = lambda: [session], lambda **_: session.close()
+        listeners = self._call.commit_listeners
+        self._stack.callback(setattr, listeners, "is_deferring", listeners.is_deferring)
+        listeners.is_deferring = self._defers_listeners
         join.cover(session, self._factory)
         return join
 
     def _end(self, *, has_raised: bool) -> None:
         if has_raised:
             self._call.excuse_sessions(*self._sessions())
-        self._close()
+        self._close(has_raised=has_raised)
+
+
+@cache
+def _hook_into_engines() -> None:
+    """SQLAlchemy has no event that lets us choose an engine's connection."""
+    connect, raw_connection = Engine.connect, Engine.raw_connection
+
+    @wraps(connect)
+    def connect_or_join(self: Engine) -> Connection:
+        if not isinstance(join := active_binding(), Join) or (joined := join.lend(self)) is None:
+            return connect(self)
+        return LentConnection(self, join.call.engine.sync_engine, joined)
+
+    @wraps(raw_connection)
+    def raw_connection_or_join(self: Engine) -> Any:
+        joined = join.lend(self) if isinstance(join := active_binding(), Join) else None
+        return raw_connection(self) if joined is None else joined
+
+    Engine.connect, Engine.raw_connection = connect_or_join, raw_connection_or_join  # type: ignore[method-assign]
+    event.listen(Session, "after_begin", _on_begin)
+
+
+def _on_begin(session: Session, _transaction: object, connection: Connection) -> None:
+    if isinstance(connection, LentConnection) and isinstance(join := active_binding(), Join):
+        join.on_begin(session, connection)
 
 
 def _blocking(session: Any) -> Session:

@@ -11,7 +11,6 @@ errors             the exception that a failed statement raises
 Before a statement is sent:
 
 guard              which statements may be sent
-nontransactional   refuses writes to tables that no rollback covers
 targets            finds the table that a statement writes to
 values             how values are written into a statement
 multirow           joins a list of parameters into multi-row INSERTs

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 
     from orbit.mysql.connection.driver import Result
     from receiver.core.handler.batching import CallRecorder
-    from receiver.core.handler.sql.nontransactional import NontransactionalWriteCheck
     from receiver.core.handler.sql.pipeline import Pipeline
     from receiver.core.handler.sql.queued import Queued
 
@@ -69,13 +68,16 @@ def own_queries() -> Iterator[None]:
         _IS_OWN_QUERY.reset(token)
 
 
+def is_own_query() -> bool:
+    return _IS_OWN_QUERY.get()
+
+
 class GuardedConnection(PoolProxiedConnection):
     """The connection of one call. It checks each statement with the guard, and runs it in the event's transaction.
 
     - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
     - `on_late` is called for each statement that comes after `end`, to report that mistake of the handler.
     - `restrict` gets the `code` of each statement, and can raise NotAllowed for more than the guard does.
-    - `nontransactional_writes` refuses writes that no rollback undoes. It is None if they are allowed.
     - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
     - `was_overdue` is set when `cancel_if_overdue` has cancelled the call.
     - `is_reporting_outcome` is true once the real transaction has ended, and SQLAlchemy and Django are being told so.
@@ -87,7 +89,6 @@ class GuardedConnection(PoolProxiedConnection):
         self._pipeline = pipeline
         self._recorder = recorder
         self.restrict: Callable[[str], None] | None = None
-        self.nontransactional_writes: NontransactionalWriteCheck | None = None
         self.application = application = pipeline.application
         self.guard = StatementGuard(application.sql_mode)
         self.loop = asyncio.get_running_loop()
@@ -267,8 +268,6 @@ class GuardedConnection(PoolProxiedConnection):
             return
         if self.restrict is not None:
             self.restrict(code)
-        if self.nontransactional_writes is not None:
-            self.nontransactional_writes.check(statement.sql, code, self.guard)
         statement.recorder = recorder
         recorder.note_statement(written_table(code))
 
@@ -291,10 +290,12 @@ class GuardedConnection(PoolProxiedConnection):
         if self.failure is None:
             self.failure = error
 
+    def fail_with(self, reason: str) -> NotAllowed:
+        self.fail(refusal := NotAllowed(reason))
+        return refusal
+
     def refuse(self, reason: str) -> NoReturn:
-        refusal = NotAllowed(reason)
-        self.fail(refusal)
-        raise refusal
+        raise self.fail_with(reason)
 
     async def end(self) -> None:
         """Accept no more statements, because they would commit with another event, or not at all.

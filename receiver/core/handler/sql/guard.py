@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
+from receiver.core.orm.writes import first_word, is_write
 from receiver.core.stored_paths import keeps_path
 
 if TYPE_CHECKING:
@@ -40,15 +41,12 @@ _REFUSAL_REASONS: Final = {
     "SET": "other events share the connection's settings: only @variables may be set; see the hint SET_VAR",
 }
 
-_FIRST_WORD: Final = re.compile(r"[\s(]*(\w*)")
 _SAVEPOINT: Final = re.compile(
     r"(?:(?P<new>SAVEPOINT)|RELEASE\s+SAVEPOINT|(?P<back>ROLLBACK)(?:\s+WORK)?\s+TO(?:\s+SAVEPOINT)?)"
     r"\s+`?(?P<name>\w+)`?",
     re.ASCII,
 )
-_WRITES: Final = frozenset({*_DML, "CALL", "LOAD", "TRUNCATE"})
-"""The first words of statements that can change rows. `check` refuses the last three, but `is_write` can meet them."""
-_WITH_WRITES: Final = re.compile(r"\)\s*(?:UPDATE|DELETE)\b")
+_TEMPORARY_TABLE: Final = re.compile(r"(?:CREATE|DROP)\s+TEMPORARY\b")
 _INTO_FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
 _PARENTHESES: Final = re.compile(r"\([^()]*\)")
 _USER_VARIABLES: Final = re.compile(r"SET\s*@\w[^,]*(?:,\s*@\w[^,]*)*")
@@ -70,6 +68,14 @@ class Advice(str):
     """
 
     __slots__ = ()
+
+
+class Unsupported(NotAllowed, AttributeError):
+    """The code has asked for a member of its driver's connection. It is an AttributeError too, for `hasattr`."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.add_note(Advice(f"a handler's connection is not your driver's, and has no {name}: use its cursor instead"))
 
 
 @dataclass(slots=True, eq=False)
@@ -121,15 +127,20 @@ class StatementGuard:
             raise NotAllowed("a text has several statements: execute them one by one")
         if "FILE" in code and _INTO_FILE.search(code):
             raise NotAllowed("a file cannot be rolled back: write a row instead")
-        keyword = _first_keyword(code)
+        keyword = first_word(code)
         if keyword in _ALLOWED or (keyword == "SET" and _sets_user_variables(code)):
             self._track_session_state(sql, code)
-            if self._savepoints and _is_write_code(code):
+            if self._savepoints and is_write(code):
                 for open_savepoint in self._savepoints.values():
                     open_savepoint.has_outside_write |= open_savepoint not in inside
             return None
         if savepoint := _SAVEPOINT.fullmatch(code):
             return self._track_savepoint(savepoint)
+        if _TEMPORARY_TABLE.match(code):
+            raise NotAllowed(
+                "a temporary table is refused, because it would outlive the call on a connection that other events"
+                " share: use WITH, a derived table, or an ordinary table"
+            )
         if keyword in _REFUSAL_REASONS:
             raise NotAllowed(f"{keyword} is refused, because {_REFUSAL_REASONS[keyword]}")
         raise NotAllowed(f"a statement must be a query, {', '.join(_DML)}, or about a savepoint")
@@ -182,20 +193,6 @@ class StatementGuard:
         if self._variables:
             statements.append("SET " + ", ".join(f"{name} = NULL" for name in sorted(self._variables)))
         return statements
-
-
-def is_write(sql: str) -> bool:
-    return _is_write_code(_quoted_or_comment_regex(backslashes=True, ansi=False).sub(" ", sql).upper())
-
-
-def _is_write_code(code: str) -> bool:
-    keyword = _first_keyword(code)
-    return keyword in _WRITES or (keyword == "WITH" and _WITH_WRITES.search(code) is not None)
-
-
-def _first_keyword(code: str) -> str:
-    match = _FIRST_WORD.match(code)
-    return match[1] if match else ""
 
 
 @cache

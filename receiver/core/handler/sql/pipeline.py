@@ -17,10 +17,10 @@ from dataclasses import dataclass, replace
 from itertools import chain, islice, takewhile
 from typing import TYPE_CHECKING, AnyStr, Final
 
-from orbit.error_numbers import AUTO_INCREMENT_CONFLICT, SYNTAX_ERROR
+from orbit.error_numbers import AUTO_INCREMENT_CONFLICT, LOCK_NOWAIT, SYNTAX_ERROR
 from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import Kind, StatementFailed
-from orbit.mysql.transaction import JOINED_BYTES, SEPARATOR
+from orbit.mysql.transaction import EMPTY_ROLLBACK, JOINED_BYTES, SEPARATOR
 from receiver.core.handler.sql.column_types import ColumnTypes
 from receiver.core.handler.sql.errors import as_sqlalchemy_error
 from receiver.core.handler.sql.guard import NotAllowed, StatementGuard
@@ -91,6 +91,11 @@ class Pipeline:
         self.first_sent_at: float | None = None
         self.bulk_s = 0.0
         self.deadline = math.inf
+        self.must_be_undoable = False
+        """Whether the transaction may only commit if a rollback could undo all its writes."""
+        self.has_met_locked_row = False
+        """Whether a statement with NOWAIT has failed."""
+        self._is_known_undoable = False
         self._is_all_bulk = True
         self._guard = StatementGuard(application.sql_mode)
         self._queue: list[Outgoing] = []
@@ -149,12 +154,22 @@ class Pipeline:
 
     async def flush_last(self) -> None:
         """Like `flush`, if no write is to follow. The fence's query can then share the round trip."""
-        await self._flush(are_last=True)
+        if not self.must_be_undoable:
+            await self._flush(are_last=True)
+            return
+        *_, rollback = await self._flush(*EMPTY_ROLLBACK, are_last=True)
+        self._is_known_undoable = not rollback.warning_count
 
     async def is_transactional(self) -> bool:
-        """Flush, and return whether a rollback would undo all writes so far. Otherwise, MySQL gives a warning."""
-        *_, rollback = await self._flush("SAVEPOINT `is all undone`", "ROLLBACK TO `is all undone`")
+        """Flush, and return whether a rollback would undo all writes so far."""
+        *_, rollback = await self._flush(*EMPTY_ROLLBACK)
         return not rollback.warning_count
+
+    async def require_undoable(self) -> None:
+        """Raises StatementFailed. The rollback that follows then tells `HandlerCalls` why."""
+        needs_check = self.must_be_undoable and self.first_sent_at is not None and not self._is_known_undoable
+        if needs_check and not await self.transaction.is_undoable():
+            raise self.transaction.doom(StatementFailed(None, Kind.DATA, "a table without rollback was written"))
 
     async def _flush(self, *then: str, are_last: bool = False) -> list[Result]:
         try:
@@ -194,7 +209,10 @@ class Pipeline:
                     assert self.transaction.failure is not None  # an earlier one, if the error is temporary
                     raise self.transaction.failure from None
                 if (queued := failed.queued) is None:
+                    self.has_met_locked_row |= errno_of(error) == LOCK_NOWAIT
                     raise
+                if errno_of(error) == LOCK_NOWAIT:  # no code can catch it
+                    self.transaction.doom(StatementFailed(LOCK_NOWAIT, Kind.RETRY))
                 raise self._stop_at(queued, as_sqlalchemy_error(error, failed.sql)) from None
             except BaseException:
                 self._stopped_at = waiting[len(answers)].queued if len(answers) < len(waiting) else None
@@ -328,5 +346,6 @@ async def pipeline_of(transaction: Transaction) -> Pipeline:
     if transaction not in _pipelines:
         _pipelines[transaction] = pipeline = Pipeline(transaction, await transaction.application())
         transaction.before_commit(pipeline.flush)
+        transaction.check_last(pipeline.require_undoable)
         transaction.when_over(lambda _: _pipelines.__delitem__(transaction))
     return _pipelines[transaction]

@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 _NAME: Final = r"(?:`\w+`|[\w$]+|\?)"
-_TABLE: Final = rf"(?:(?P<database>{_NAME})\s*\.\s*)?(?P<table>{_NAME})"
+_TABLE: Final = rf"(?:{_NAME}\s*\.\s*)?(?P<table>{_NAME})"
 _MODIFIERS: Final = r"(?:\s+(?:LOW_PRIORITY|HIGH_PRIORITY|DELAYED|QUICK|IGNORE)\b)*"
 _ALIAS_AND_HINT: Final = rf"(?:\s+(?:AS\s+)?{_NAME})?(?:\s+(?:USE|FORCE)\s+(?:INDEX|KEY)\s*\([^()]*\))?"
 
@@ -16,7 +16,6 @@ _UPDATE: Final = re.compile(rf"UPDATE{_MODIFIERS}\s*{_TABLE}{_ALIAS_AND_HINT}\s*
 _DELETE: Final = re.compile(
     rf"DELETE{_MODIFIERS}\s+FROM\b\s*{_TABLE}{_ALIAS_AND_HINT}\s*(?:\b(?:WHERE|ORDER|LIMIT)\b|\Z)"
 )
-_WRITES_IN_ANY_CASE: Final = [re.compile(write.pattern, re.IGNORECASE) for write in (_INSERT, _UPDATE, _DELETE)]
 
 
 def written_table(code: str) -> str | None:
@@ -26,14 +25,3 @@ def written_table(code: str) -> str | None:
     """
     write = _INSERT.match(code) or _UPDATE.match(code) or _DELETE.match(code)
     return None if write is None or write["table"] == "?" else write["table"].strip("`")
-
-
-def target_of(masked: str) -> tuple[str, str] | None:
-    """Return the database and the table that a statement writes, as it spells them. It may name no database.
-
-    Take a statement from `StatementGuard.mask`. None is as in `written_table`.
-    """
-    for pattern in _WRITES_IN_ANY_CASE:
-        if (write := pattern.match(masked)) and "?" not in {write["database"], write["table"]}:
-            return (write["database"] or "").strip("`"), write["table"].strip("`")
-    return None

@@ -19,6 +19,8 @@ class CallProfile:
     """A call has used another connection at a point where it could not wait for its turn."""
     probed_tables: set[str] = field(default_factory=set)
     """The tables for which MySQL has told whether a rollback undoes the calls' writes."""
+    events_with_rows_left: set[str] = field(default_factory=set)
+    """See `left_rows`. No call follows once it has any, so it does not grow."""
 
     @property
     def can_batch(self) -> bool:

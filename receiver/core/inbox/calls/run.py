@@ -18,6 +18,7 @@ from orbit.runtime.exceptions import line_of
 from orbit.runtime.logs import get_logger
 from receiver.core.inbox.calls.abandoned import HandlerSession, kill_overdue, mark_session
 from receiver.core.inbox.calls.clock import CallClock
+from receiver.core.inbox.calls.left_rows import refusal_of_call, rows_left
 from receiver.core.inbox.calls.rescheduled import NO_TURN, RUN_ALONE, Rescheduled
 from receiver.core.inbox.calls.turn import Turn
 from receiver.core.inbox.calls.witness import Witness
@@ -83,6 +84,7 @@ class Statements(Protocol):
     """The statements of the handler's calls in one transaction. A *queued* one can outlast its call."""
 
     turn: Turn
+    must_be_undoable: bool
     first_sent_at: float | None
     bulk_s: float
     """The time of the first statement and of the multi-row INSERTs that follow it, or 0 if it shared its round trip."""
@@ -205,6 +207,8 @@ class HandlerCalls:
         self._overrun: BaseException | None = None
         """The exception that ended a call at its time limit, or None."""
         self._waiting: list[Any] = []
+        self._called: list[Event] = []
+        self._transaction: Transaction | None = None
         self._is_batch = place is not None and place.begins_early
         self.current: Sequence[Event] = ()
         self.took_s = 0.0
@@ -250,7 +254,8 @@ class HandlerCalls:
                 transaction.check_last(partial(witness.read, transaction))  # it shares the round trip of the fence
             return value
 
-        outcome = self._turn = None
+        outcome = self._turn = self._transaction = None
+        self._called = []
         try:
             value = await self._run_transaction(lane, work_and_witness)
             outcome = TransactionOutcome(committed=True)
@@ -260,6 +265,7 @@ class HandlerCalls:
             raise
         except Exception:
             outcome = TransactionOutcome(committed=False)
+            self._raise_if_rows_are_left()
             raise
         finally:
             if self._waiting:
@@ -271,6 +277,18 @@ class HandlerCalls:
                     took_s = self._now() - started_at
                     self.spans.append(Span([event for event, _ in self.durations], 0.0, unlocked_s=took_s))
         return value
+
+    def _raise_if_rows_are_left(self) -> None:
+        """MySQL does not say which call has written them, so all calls of the transaction count."""
+        if self._called and self._transaction is not None and self._transaction.has_left_rows:
+            for event in self._called:
+                self._on_result.profile_of(event).events_with_rows_left.add(event.event_id)
+            self.current = self._called[:1]
+            raise rows_left(self._called[0], self._line_of(self._called[0])) from None
+
+    def _line_of(self, event: Event) -> str:
+        function = self._on_result.function_for(event)
+        return (function and function.line) or ""
 
     async def _run_transaction(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run and commit the transaction. If a call runs out of time, the error says who is to blame:
@@ -307,9 +325,9 @@ class HandlerCalls:
 
     def _timeout_of(self, event: Event, overrun: BaseException) -> HandlerFailed:
         """All timeouts of a function have one cause, so the line that was running is only in the reason."""
-        function, running_at = self._on_result.function_for(event), line_of(overrun)
+        running_at = line_of(overrun)
         reason = f"it did not end within {self._allowed_s:.1f} s, and was at {running_at}; {TIMEOUT_ADVICE}"
-        line = (function and function.line) or running_at
+        line = self._line_of(event) or running_at
         return HandlerFailed(event.event_id, "TimeoutError", line, None, reason, overrun)
 
     async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:
@@ -370,6 +388,12 @@ class HandlerCalls:
 
     async def _call(self, transaction: Transaction, events: Sequence[Event], statements: Statements) -> None:
         started_at, queued_before = self._now(), statements.queued_count
+        if statements.must_be_undoable:
+            for event in events:
+                if (profile := self._on_result.profile_of(event)).events_with_rows_left:
+                    raise refusal_of_call(event, profile, self._line_of(event))
+            self._transaction = transaction
+            self._called += events
         await self._on_result.invoke(transaction, events, self._waiting)
         ended_at, function = self._now(), self._on_result.function_for(events[0])
         is_batch_function = function is not None and function.batch

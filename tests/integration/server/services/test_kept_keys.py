@@ -141,7 +141,9 @@ async def test_the_key_of_a_backfill_is_kept(shop):
 async def test_a_submission_that_waits_for_the_removal_finds_the_key(shop, monkeypatch):
     await shop.ended("paid")
     remove_tasks, repeated = retention._remove_tasks, []
-    inserting = "SELECT 1 FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND INFO LIKE 'INSERT INTO %%oper%%'"
+    inserting = (
+        "SELECT 1 FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND INFO LIKE 'INSERT INTO %%oper%%'"
+    )
 
     async def submit_before_commit(*arguments):
         removed = await remove_tasks(*arguments)

@@ -15,7 +15,6 @@ from orbit.runtime.settings import SettingsError
 from receiver.core.handler.call import OnResult, load_handler
 from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.outcome import Applied, HandlerFailed
-from receiver.core.setup.startup import check_handler_tables
 from tests.support.receiver.fixtures.database import Queue, ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
@@ -168,8 +167,7 @@ async def strict_gtid(orders: ReceiverDatabase) -> AsyncIterator[None]:
 async def test_a_table_that_cannot_be_rolled_back_is_the_handlers_failure_and_no_outage(
     orders: ReceiverDatabase,
 ) -> None:
-    await check_handler_tables(orders.lane(orders.dsns.admin))
-    await orders.sql("ALTER TABLE orders ENGINE = MyISAM")  # after the start, so that only the server knows
+    await orders.sql("ALTER TABLE orders ENGINE = MyISAM")
     async with store_with(orders, shop_handler.on_result) as store:
         with pytest.raises(HandlerFailed) as failure:
             await store.apply(an_event(1))

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import random
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
@@ -90,13 +89,11 @@ async def test_the_manuals_example_commits_with_the_event(receiver, lane, factor
     assert await notes(receiver) == {"booked"}
 
 
-@pytest.mark.parametrize("rolls_back", [False, True])
-async def test_half_of_an_invoice_is_not_stored(receiver, lane, in_any_form, rolls_back):
+async def test_half_of_an_invoice_is_not_stored(receiver, lane, in_any_form):
     def work(session):
         commit(session, "whole")
         write(session, "half")
-        if rolls_back:
-            session.rollback()
+        session.rollback()
 
     await apply(lane, in_any_form[0](work))
     assert await notes(receiver) == {"whole"}
@@ -114,82 +111,31 @@ async def test_an_exception_that_leaves_the_block_undoes_what_is_uncommitted(rec
     assert await notes(receiver) == {"refused"}
 
 
-def random_program(seed, factory, session):
-    """Use a session, and others between its transactions, in random ways. Return what its queries have found."""
-    choose, found = random.Random(seed), []
-
-    def step(session, depth):
-        name = f"{seed}-{choose.randrange(12)}"
-        action = choose.choice(["add", "add", "core", "delete", "read", "commit", "rollback", "nested", "other"])
-        if action == "add":
-            write(session, name)
-        elif action == "core":
-            session.connection().execute(add(name))
-        elif action == "delete":
-            session.execute(sa.delete(Note).filter_by(name=name))
-        elif action == "read":
-            found.append(sorted(session.scalars(sa.select(Note.name).where(Note.name.like(f"{seed}-%")))))
-        elif action == "nested":
-            with suppress(LookupError, sa.exc.IntegrityError), session.begin_nested():
-                for _ in range(2):
-                    step(session, depth + 1)
-                if choose.random() < 0.5:
-                    raise LookupError
-        elif depth == 0 and action == "other":
-            session.commit()
-            session.execute(sa.select(1))
-            with suppress(sa.exc.IntegrityError), factory() as other:
-                commit(other, name)
-        elif depth == 0:
-            getattr(session, action)()
-        session.expunge_all()
-
-    for _ in range(25):
-        try:
-            step(session, 0)
-        except sa.exc.IntegrityError:
+async def test_a_rollback_cannot_undo_a_write_of_the_transaction(lane, factory):
+    def handler(transaction, _):
+        with transaction.join(factory) as session:
+            write(session, "undone")
+            transaction.execute(add("kept"))
             session.rollback()
-    session.commit()
-    return found
-
-
-@pytest.mark.medium
-async def test_random_programs_leave_the_rows_of_their_own_connection(receiver, lane, engine):
-    factory, seeds, found = sessionmaker(engine.execution_options(isolation_level="READ COMMITTED")), range(25), []
-
-    def on_own_connection(seed):
-        with factory() as session:
-            return random_program(seed, factory, session)
-
-    expected = [await asyncio.to_thread(on_own_connection, seed) for seed in seeds], await notes(receiver)
-    await receiver.sql("DELETE FROM notes")
-    for seed in seeds:
-        await apply(lane, joined(factory, lambda s, seed=seed: found.append(random_program(seed, factory, s))), seed)
-    assert (found, await notes(receiver)) == expected
-
-
-async def test_a_rollback_cannot_undo_another_sessions_commit(receiver, lane, factory):
-    def work(session):
-        write(session, "undone")
-        with factory() as other:
-            commit(other, "kept")
-        session.rollback()
 
     with pytest.raises(HandlerFailed, match="would also undo"):
+        await apply(lane, handler)
+
+
+async def test_a_session_cannot_see_anothers_uncommitted_rows(lane, factory):
+    def work(session):
+        write(session, "uncommitted")
+        with factory() as other:
+            other.scalars(sa.select(Note)).all()
+        session.commit()
+
+    with pytest.raises(HandlerFailed, match="commit it first"):
         await apply(lane, joined(factory, work))
 
 
-async def test_sessions_can_roll_back_from_the_inside_out(receiver, lane, factory):
-    def work(session):
-        commit(session, "kept")
-        write(session, "outer")
-        with factory() as other:
-            write(other, "inner")
-            other.rollback()
-        session.rollback()
-
-    await apply(lane, joined(factory, work))
-    assert await notes(receiver) == {"kept"}
+async def test_rows_that_follow_the_last_commit_are_not_dropped(lane, in_any_form):
+    with pytest.raises(HandlerFailed, match=r"commit\(\)"):
+        await apply(lane, in_any_form[0](lambda session: (commit(session, "whole"), write(session, "half"))))
 
 
 @pytest.mark.parametrize("work", [write, lambda session, name: session.add(Note(name=name))], ids=["flushed", "added"])
@@ -202,42 +148,82 @@ async def test_a_session_that_has_changed_no_row_needs_no_commit(lane, factory):
     assert (await apply(lane, joined(factory, lambda session: session.execute(sa.delete(Note))))).applied
 
 
-async def test_after_commit_waits_and_sees_each_commit_as_it_was(lane, in_any_form):
-    make, target = in_any_form
-    heard = []
+def announcing(target, heard):
+    """Give sessions the usual listeners, which announce what a transaction has added."""
 
     @sa.event.listens_for(target, "before_flush")
     def note(session, *_):
-        session.last = list(session.new)
-        session.info.setdefault("all", []).extend(session.new)
+        session.info.setdefault("added", []).extend(session.new)
 
-    @sa.event.listens_for(target, "after_rollback")
-    def forget(session):
-        session.info.pop("all", None)
+    @sa.event.listens_for(target, "after_transaction_end")
+    def forget(session, transaction):
+        if transaction.parent is None:
+            session.info.get("added", []).clear()
 
     @sa.event.listens_for(target, "after_commit")
     def announce(session):
-        names = [[each.name for each in instances] for instances in (session.last, session.info.pop("all"))]
-        heard.append((*names, lane.tally.committed))
+        if not session.in_nested_transaction():
+            heard([each.name for each in session.info.get("added", ())])
+
+
+async def test_after_commit_waits_and_sees_the_commit_as_it_was(lane, in_any_form):
+    (make, target), heard = in_any_form, []
+    announcing(target, lambda names: heard.append((names, lane.tally.committed)))
+
+    def work(session):
+        with session.begin_nested():
+            write(session, "undone")
+        session.rollback()
+        commit(session, "a")
+        session.scalars(sa.select(Note.name)).all()
+
+    await apply(lane, make(work))
+    assert heard == [(["a"], 1)]
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        lambda session: session.commit(),
+        lambda session: session.add(Note(name="b")),
+        lambda session: (session.execute(add("b")), session.rollback()),
+    ],
+    ids=["commit", "add", "rollback"],
+)
+async def test_a_session_whose_listeners_wait_may_only_read(receiver, lane, factory, more):
+    heard = []
+    announcing(factory, heard.append)
 
     def work(session):
         commit(session, "a")
-        commit(session, "b")
-        write(session, "undone")
-        session.rollback()
-        commit(session, "c")
+        with suppress(ValueError):
+            more(session)
 
-    await apply(lane, make(work))
-    assert heard == [([name], [name], 1) for name in "abc"]
+    with pytest.raises(HandlerFailed, match="defer_listeners=False"):
+        await apply(lane, joined(factory, work))
+    assert (heard, await notes(receiver)) == ([], set())
+
+
+async def test_listeners_that_need_not_wait_run_at_each_commit(lane, factory):
+    heard = []
+    announcing(factory, heard.append)
+
+    def handler(transaction, _):
+        with transaction.join(factory, defer_listeners=False) as session:
+            commit(session, "a")
+            commit(session, "b")
+
+    await apply(lane, handler)
+    assert heard == [["a"], ["b"]]
 
 
 async def test_a_failed_result_is_announced_as_a_rollback(lane, in_any_form):
     (make, target), heard = in_any_form, []
-    for name in ("after_commit", "after_rollback"):
-        sa.event.listen(target, name, lambda _, name=name: heard.append(name))
+    for name in ("after_commit", "after_rollback", "after_soft_rollback"):
+        sa.event.listen(target, name, lambda *_, name=name: heard.append(name))
     with pytest.raises(HandlerFailed, match="ZeroDivisionError"):
-        await apply(lane, make(lambda session: (commit(session, "a"), commit(session, "b"), 1 / 0)))
-    assert heard == ["after_rollback"]
+        await apply(lane, make(lambda session: (commit(session, "a"), 1 / 0)))
+    assert heard == ["after_rollback", "after_soft_rollback"]
 
 
 async def test_a_batch_function_joins_after_its_lock(receiver, factory):

@@ -174,12 +174,27 @@ async def test_a_second_engine_follows_its_address_too(lane, engine, old):
             ports.append(session.scalar(sa.text("SELECT @@port")))
 
     handler = around(sessionmaker(engine), work)
-    await apply(lane, handler)
+    with pytest.raises(HandlerFailed, match="another server"):
+        await apply(lane, handler)
     address = engine.url
     async with asyncio.timeout(60):
-        while ports[-1] == ports[0]:
-            await apply(lane, handler, len(ports) + 1)
+        while not ports:
+            with suppress(HandlerFailed):
+                await apply(lane, handler)
     await asyncio.to_thread(second.dispose)
+
+
+async def test_a_replica_is_refused(lane, engine, old):
+    class RoutingSession(Session):
+        def get_bind(self, *_, **__):
+            return engine if self._flushing else old
+
+    def work(factory):
+        with suppress(Exception):
+            factory().scalars(sa.select(Note)).all()
+
+    with pytest.raises(HandlerFailed, match="choose the primary"):
+        await apply(lane, around(sessionmaker(class_=RoutingSession), work))
 
 
 async def test_an_error_of_sqlalchemy_has_the_users_line(lane, engine):

@@ -16,7 +16,6 @@ from orbit.mysql.times import LaneTimes
 from orbit.protocol.receipts import RERUN_LABEL
 from receiver import Router
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.setup.startup import check_handler_tables
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.database import PATIENT
 from tests.support.receiver.fixtures.notes_table import Note, add, event_of, notes
@@ -420,7 +419,6 @@ async def test_no_call_is_repeated_for_a_neighbour(receiver, function):
 async def test_a_write_that_no_rollback_undoes_is_not_repeated(receiver, monkeypatch, function):
     # A server with GTIDs refuses such a write in a transaction, unless it is not logged.
     monkeypatch.setattr(session, "SETTINGS", (*session.SETTINGS, session.Setting("sql_log_bin", "0", "")))
-    await check_handler_tables(receiver.lane(receiver.dsns.admin))  # a table that is known then would be refused
     await receiver.sql("CREATE TABLE without_rollback (name TEXT) ENGINE = MyISAM")
     try:
         await count_calls_beside_failures(receiver, function)

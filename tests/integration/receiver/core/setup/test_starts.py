@@ -11,7 +11,7 @@ from receiver.core.inbox import health
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.connections import warn_of_limit
 from receiver.core.setup.senders import Senders
-from receiver.core.setup.startup import DatabaseRefused, check_handler_tables
+from receiver.core.setup.startup import DatabaseRefused, check_handler_session
 from receiver.core.setup.subscribe import with_subscription
 from tests.support.database import admin
 from tests.support.platform.nodes import Api, fresh_credentials
@@ -75,7 +75,7 @@ async def test_a_second_application_leaves_the_outbox_to_the_first(history, node
 
 async def warnings_for_a_handler(receiver, **options):
     with capture_logs() as lines:
-        await check_handler_tables(receiver.lane(replace(receiver.dsns.run, **options)))
+        await check_handler_session(receiver.lane(replace(receiver.dsns.run, **options)))
     return [line["event"] for line in lines]
 
 
