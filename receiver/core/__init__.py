@@ -22,6 +22,7 @@ context/            on whose behalf the running code acts
 config/             the parts of the settings that senders also need
 records/            all tables and their migrations, and the core's statements and rows
 after_import        calls a function once a library has been imported
+passed_work         follows work into threads and asyncio tasks
 stored_paths        keeps the paths under which exceptions are stored
 
 These are layers: each imports only those that are listed below it.

@@ -19,6 +19,7 @@ import random
 import time
 from collections.abc import Callable
 from contextlib import aclosing
+from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Self
 
@@ -29,7 +30,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.progress import idle, watched
 from receiver.core.inbox import failures
 from receiver.core.inbox.aside import CircuitBreaker, HandOvers
-from receiver.core.inbox.attempts import ATTEMPTS
+from receiver.core.inbox.attempts import ATTEMPTS, FIRST_DELIVERIES
 from receiver.core.inbox.batch import LIMITS
 from receiver.core.inbox.calls.rescheduled import NO_TURN, Rescheduled
 from receiver.core.inbox.calls.run import HandlerCalls, function_of, unknown_type_failure
@@ -125,6 +126,8 @@ class InboxQueue:
         """Only those that are leased from Orbit."""
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._context = copy_context()
+        """That of the latest `put`. A call can wake the queue too, and must not pass its variables on to the next."""
         self._is_start_due = self._is_giving_back = self._closed = False
 
     async def __aenter__(self) -> Self:
@@ -181,6 +184,7 @@ class InboxQueue:
         if self._closed:
             raise RuntimeError("the queue is closed")
         caller, undecided, now = Caller(), len(entries), self.clock.now()
+        self._context = copy_context()
         self._lag.note_arrival(now, was_empty=not self._pending.line)
         for entry in entries:
             entry.caller = caller
@@ -258,7 +262,7 @@ class InboxQueue:
             batch[0].start_timeout(now)
             deadline = loop.time() + self._time_for(batch, now)
             calls = self._create_calls(batch, deadline)
-            task = loop.create_task(self._store_batch(batch, deadline, calls), name="receiver-store")
+            task = self._context.run(loop.create_task, self._store_batch(batch, deadline, calls), name="receiver-store")
             task.add_done_callback(partial(self._on_transaction_done, calls, now))
             self._running[task] = batch
             self.tally.count(len(batch))
@@ -316,6 +320,7 @@ class InboxQueue:
     async def _store_batch(self, batch: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         # The context variable needs no reset, because this coroutine has an asyncio task of its own.
         ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in batch})
+        FIRST_DELIVERIES.set({entry.event.event_id for entry in batch if entry.epoch == 1})
         now = asyncio.get_running_loop().time
         if self._find_discarded is not None:
             await mark_discarded(

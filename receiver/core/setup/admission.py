@@ -23,7 +23,7 @@ import msgspec
 
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
-from receiver.core.inbox.attempts import attempt_of
+from receiver.core.inbox.attempts import FIRST_DELIVERIES
 from receiver.core.inbox.calls import left_rows
 from receiver.core.inbox.outcome import ProbablyHandled
 from receiver.core.records import quarantine, state, unhandled
@@ -156,9 +156,9 @@ class Admission:
         pruned_until = self._judge_notes(answers[:1])
         errors: dict[str, Exception] = {}
         if retried := self._retried_without_operator(events):
-            _notes, held, *others = answers
+            notes, held, *others = answers
             errors = {event_id: left_rows.still_held(retried[event_id], detail) for event_id, detail in held.rows}
-            answers = [_notes, *others]
+            answers = [notes, *others]
         if rows := parse_rows_without_task(answers[1:]):
             unnamed = (event for event in events if not self._requested.get(event.event_id))
             errors |= refuse_results_of_lost_orders(unnamed, rows)
@@ -173,7 +173,7 @@ class Admission:
         """Return, by their ids, the events whose earlier call may have left rows; see `left_rows`."""
         if not self._reads_notes or self._settings.handler is None:
             return {}
-        not_first = (event for event in events if attempt_of(event.event_id) != 1)
+        not_first = (event for event in events if event.event_id not in FIRST_DELIVERIES.get())
         return {event.event_id: event for event in not_first if event.event_id not in self._requested}
 
     async def check_notes(self, transaction: Transaction) -> None:

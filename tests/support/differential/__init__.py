@@ -13,6 +13,7 @@ django_steps      steps with Django's ORM
 __main__          the process of one application
 variables         the same, for a process that changes each session variable
 comparison        starts these processes for a test
+sessions          random programs with several sessions, listeners and connections, for `transaction.join`
 
 To cover something new, add a step, a value or a project. DIFFERENTIAL_SEED=7 generates other functions.
 """

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 from structlog.testing import capture_logs
 
+from orbit.mysql.connection import session
 from orbit.sdk import OrbitClient, OrbitError
 from receiver import Receiver, Router
 from receiver.core.quarantine.rows import Quarantine
@@ -124,6 +125,26 @@ async def test_a_restart_makes_failed_results_due_without_an_attempt(shop):
             rows = await shop.until_acknowledged()
     assert ([row["attempts"] for row in rows], await shop.orders()) == ([8, 8], [1, 1])
     assert [(line["count"], line["cause"]) for line in lines if line["event"] == "failed events are due"] == [(2, None)]
+
+
+async def test_a_result_that_has_left_rows_waits_for_an_operator(shop, monkeypatch):
+    # A server with GTIDs refuses such a write in a transaction, unless it is not logged.
+    monkeypatch.setattr(session, "SETTINGS", (*session.SETTINGS, session.Setting("sql_log_bin", "0", "")))
+    await shop.sql("ALTER TABLE orders ENGINE = MyISAM")
+    await cancelled_task(shop.api)
+    async with shop.release():
+        (entry,) = await eventually(shop.quarantine.list_entries, bool)
+        await shop.until(lambda rows: rows[0]["cause"])
+    await shop.sql("ALTER TABLE orders ENGINE = InnoDB")
+    seen = (await shop.entry(entry.delivery_id)).times_seen
+    async with shop.release():
+        again = await eventually(lambda: shop.entry(entry.delivery_id), lambda now: now.times_seen > seen)
+        assert (again.detail, shop.calls, await shop.orders()) == (entry.detail, 1, [1])
+        await shop.sql("DELETE FROM orders")
+        await shop.quarantine.request_retry([entry.delivery_id])
+        await one_round(REQUESTS_S)
+        await shop.until_acknowledged()
+    assert await shop.orders() == [1]
 
 
 async def test_a_restart_leaves_a_tasks_own_countdown_alone(shop):

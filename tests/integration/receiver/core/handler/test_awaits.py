@@ -3,6 +3,7 @@
 import asyncio
 import gc
 from contextlib import suppress
+from contextvars import Context
 
 import pytest
 from sqlalchemy.exc import IntegrityError
@@ -148,7 +149,7 @@ async def test_the_garbage_of_others_fails_no_event(receiver, lane):
 async def test_a_handler_that_catches_an_error_and_starts_a_task_costs_no_collection(lane, collections):
     async def handler(tx, _):
         await insert_twice(tx)
-        tasks.append(asyncio.create_task(asyncio.wait_for(notify(), 60)))
+        tasks.append(Context().run(asyncio.create_task, asyncio.wait_for(notify(), 60)))
 
     tasks = []
     await apply(lane, handler)

@@ -11,7 +11,7 @@ import warnings
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from datetime import UTC, datetime, timedelta, timezone
 
 import anyio.to_thread
@@ -129,7 +129,7 @@ async def test_a_write_after_the_return_is_reported(receiver, lane):
         await tx.execute(add("late"))
 
     async def handler(tx, _):
-        kept.extend([asyncio.create_task(later(tx)), write(tx)])
+        kept.extend([Context().run(asyncio.create_task, later(tx)), write(tx)])
 
     await apply(lane, handler, mistakes=mistakes)
     go.set()

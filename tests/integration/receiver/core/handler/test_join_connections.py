@@ -7,8 +7,11 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
+from orbit.mysql.dsn import SessionOptions
+from orbit.mysql.errors import Kind, NotCommitted
 from receiver.core.handler.mistakes import Mistakes
 from receiver.core.inbox.outcome import HandlerFailed
+from tests.support.database import admin
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import Note, add, apply, notes
 
@@ -131,7 +134,7 @@ async def test_an_engines_session_settings_must_be_the_handlers_too(receiver, la
     handler = joined(engine, lambda session: commit(session, sa.text("INSERT INTO notes VALUES (ROUND(1 / 3, 1))")))
     with pytest.raises(HandlerFailed, match=r"div_precision_increment.*init_command"):
         await apply(lane, handler)
-    await apply(receiver.lane(replace(receiver.dsns.admin, init_command=statement)), handler)
+    await apply(receiver.lane(replace(receiver.dsns.admin, session=SessionOptions(init_command=statement))), handler)
     assert await notes(receiver) == {"0.3"}
 
 
@@ -170,9 +173,13 @@ async def test_a_fallback_after_nowait_is_stored(receiver, lane, engine):
             commit(session, add("fallback"))
 
     await receiver.sql("INSERT INTO notes VALUES ('locked')")
-    with engine.begin() as request:
-        request.execute(sa.select(Note).filter_by(name="locked").with_for_update())
+    async with admin.session(receiver.dsns.admin) as request:
+        await request.sql("BEGIN")
+        await request.sql("SELECT * FROM notes WHERE name = 'locked' FOR UPDATE")
+        with pytest.raises(NotCommitted) as without_fallback:
+            await apply(lane, lambda transaction, _: transaction.fetch("SELECT * FROM notes FOR UPDATE NOWAIT"))
         await apply(lane, joined(engine, work))
+    assert without_fallback.value.kind is Kind.RETRY
     assert await notes(receiver) == {"locked", "fallback"}
 
 

@@ -457,6 +457,8 @@ async def round_trips(receiver):
 
 
 OWN_ROUND_TRIPS = 2
+LAST_CHECKS = 1
+"""They only share the round trip of statements that are still queued."""
 
 
 async def queue_two(tx, event):
@@ -477,7 +479,7 @@ async def test_a_list_takes_few_round_trips(receiver, round_trips, length, expec
         tx.execute_later(TOUCH, {"name": "a"})
         assert tx.execute("UPDATE notes SET name = LEFT(:name, 1)", named(["x" * length] * 50)) == 50
 
-    assert await round_trips(handler, [FIRST]) == OWN_ROUND_TRIPS + expected
+    assert await round_trips(handler, [FIRST]) == OWN_ROUND_TRIPS + LAST_CHECKS + expected
 
 
 async def test_a_flush_joins_its_deletes(receiver):

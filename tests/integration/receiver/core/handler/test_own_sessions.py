@@ -118,5 +118,5 @@ async def test_a_database_of_the_same_name_on_another_server_is_not_ours(receive
         with engine.begin() as connection:
             connection.execute(add("elsewhere"))
 
-    monkeypatch.setattr("receiver.core.handler.checks.watch.SERVER_AND_DATABASE", "SELECT 'another', DATABASE()")
+    monkeypatch.setattr("receiver.core.orm.watch.server_and_database", lambda _: ("another", engine.url.database))
     assert (await mistakes_of(lane, handler), await notes(receiver)) == (0, {"elsewhere"})

@@ -15,6 +15,7 @@ from orbit.mysql.connection import session
 from orbit.mysql.times import LaneTimes
 from orbit.protocol.receipts import RERUN_LABEL
 from receiver import Router
+from receiver.core.handler.mistakes import Mistakes
 from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.database import PATIENT
@@ -389,7 +390,7 @@ async def queues_for_good(tx, event):
     tx.execute_later("INSERT INTO without_rollback VALUES (:name)", {"name": event.event_id})
 
 
-async def count_calls_beside_failures(receiver, function):
+async def count_calls_beside_failures(receiver, function, mistakes=None):
     """Return how often the function was called for each good result, while every fourth one fails."""
     await receiver.sql("CREATE TABLE visits (id INT AUTO_INCREMENT PRIMARY KEY)")
     calls = Counter()
@@ -400,7 +401,7 @@ async def count_calls_beside_failures(receiver, function):
         calls[event.event_id] += 1
         await function(tx, event)
 
-    queue = receiver.queue(handler, dsn=receiver.dsns.admin)
+    queue = receiver.queue(handler, dsn=receiver.dsns.admin, mistakes=mistakes)
     events = [event_of(number, key="bad" if number % 4 == 3 else "good") for number in range(48)]
     outcomes = await asyncio.gather(*map(queue.apply, events), return_exceptions=True)
     assert [isinstance(outcome, HandlerFailed) for outcome in outcomes] == [event.key == "bad" for event in events]
@@ -421,7 +422,7 @@ async def test_a_write_that_no_rollback_undoes_is_not_repeated(receiver, monkeyp
     monkeypatch.setattr(session, "SETTINGS", (*session.SETTINGS, session.Setting("sql_log_bin", "0", "")))
     await receiver.sql("CREATE TABLE without_rollback (name TEXT) ENGINE = MyISAM")
     try:
-        await count_calls_beside_failures(receiver, function)
+        await count_calls_beside_failures(receiver, function, Mistakes(accept_outside_writes=True))
         assert await column(receiver, "SELECT COUNT(*) FROM without_rollback") == [36]
     finally:
         await receiver.sql("DROP TABLE without_rollback")

@@ -77,10 +77,6 @@ async def test_a_lost_change_fails_the_result(receiver, lane, losing_handlers):
     assert await receiver.inbox() == []
 
 
-async def test_the_check_can_be_switched_off(lane, losing_handlers):
-    assert (await apply(lane, losing_handlers[0], mistakes=Mistakes(accept_outside_writes=True))).applied
-
-
 async def test_a_statement_or_a_model_that_is_only_returned_fails_the_result(receiver, lane):
     async def of_async(*_):
         return add("new")
