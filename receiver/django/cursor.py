@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.mysql.connection.driver import Result
+    from receiver.core.handler.scope import CallScope
     from receiver.core.handler.sql.dbapi import GuardedConnection
     from receiver.core.handler.sql.pipeline import Outgoing
 
@@ -25,9 +26,9 @@ _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 class DjangoCursor(Cursor):
     """A cursor that behaves as Django expects: it raises its driver's exceptions, and returns TIME as `time`."""
 
-    def __init__(self, dbapi: GuardedConnection, driver: Any) -> None:
-        super().__init__(dbapi)
-        self._driver = driver
+    def __init__(self, call: CallScope, driver: Any) -> None:
+        super().__init__(dbapi := call.dbapi)
+        self._peers, self._driver = call.peers, driver
         self.escape = self.literal = partial(_escape, dbapi)
 
     def _send(self, statements: Sequence[Outgoing]) -> list[Result]:
@@ -35,6 +36,8 @@ class DjangoCursor(Cursor):
             results = super()._send(statements)
         except pymysql.Error as error:
             raise getattr(self._driver, type(error).__name__)(*error.args) from None
+        # Outside of a handler, Django would have committed these by itself.
+        self._peers.have_committed_rows |= results[-1].rows is None and any(each.affected_rows for each in results)
         result: Any = results[-1]  # a cursor only keeps the last one
         time_columns = {index for index, column in enumerate(result.description or ()) if column[1] == FIELD_TYPE.TIME}
         if time_columns:

@@ -337,7 +337,7 @@ class _DriverConnection:
         self._block, self._driver = block, driver
 
     def cursor(self, cursor: Any = None, cursorclass: Any = None) -> Any:
-        return class_like(cursor or cursorclass, DjangoCursor)(self._block.call.dbapi, self._driver)
+        return class_like(cursor or cursorclass, DjangoCursor)(self._block.call, self._driver)
 
     def __getattr__(self, name: str) -> Any:
         raise Unsupported(name)

@@ -40,8 +40,12 @@ _OUTSIDE_WRITE_MESSAGE: Final = (
     f" session inside {JOIN}, in the handler's own thread. If the write may be repeated, set {ACCEPT_VARIABLE}=1"
 )
 STALE_READ: Final = (
-    "another connection cannot see what a joined session has committed, because the real COMMIT comes later: read"
-    f" through a session inside {JOIN}, and in its thread"
+    "another connection cannot see what your code has committed, because the real COMMIT comes later: read in the same"
+    f" thread, with the same alias of Django, or through a session inside {JOIN}"
+)
+_REPLICA: Final = (
+    "a replica lacks the rows of the latest results: let your router's db_for_read choose the primary while its"
+    " connection is in_atomic_block"
 )
 
 
@@ -94,6 +98,8 @@ def _install_django_hook() -> None:
             if is_mysql and (check := STATEMENT_CHECK.get()) is not None:
                 check(self.db, self.cursor, str(sql))
             _before_outside_statement(self.cursor, str(sql), is_mysql=is_mysql)
+            if is_mysql:
+                _refuse_replica(self.cursor)
         return execute(self, sql, *arguments, **options)
 
     cursors._execute_with_wrappers = watched  # noqa: SLF001
@@ -108,6 +114,16 @@ def _before_outside_statement(cursor: Any, sql: str, *, is_mysql: bool) -> None:
             call.dbapi.refuse(STALE_READ)
         # A thread that the handler has started must not wait for the event loop, which may be waiting for that thread.
         call.dbapi.use_elsewhere(may_block=CURRENT_CALL.get() is not None)
+
+
+def _refuse_replica(cursor: Any) -> None:
+    """A router of Django sends reads there unasked, and a call would then miss the rows of the one before it."""
+    if (call := active_call()) is None or call.django_state is None or is_own_query():
+        return
+    cursor.execute("SELECT DATABASE(), @@read_only OR @@innodb_read_only")
+    ((database, is_read_only),) = cursor.fetchall()
+    if is_read_only and database == call.dbapi.application.database:
+        call.dbapi.refuse(_REPLICA)
 
 
 def _check_outside_write(cursor: Any, sql: str) -> None:

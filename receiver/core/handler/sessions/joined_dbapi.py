@@ -70,6 +70,7 @@ class Peers:
         self.open: set[JoinedConnection] = set()
         self.last_sender: JoinedConnection | None = None
         self.have_committed_rows = False
+        """Whether the code, also through Django, expects other connections to see rows that it has written."""
 
 
 class _Mark(NamedTuple):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy import NullPool, create_engine, event, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
@@ -246,6 +246,35 @@ async def test_joined_sessions_behave_as_on_their_own_connection(shop, sessions)
 
     await run(shop, function)
     assert await said(shop) == ["beside", "committed", "helper", "inner"]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_joined_sessions_listeners_wait_for_the_real_commit(shop, sessions, fails):
+    heard = []
+    event.listen(sessions, "after_commit", lambda _: heard.append("mail"))
+
+    def function(tx):
+        with tx.join(sessions) as session:
+            session.add(Note(said="committed"))
+            session.commit()
+        if fails:
+            raise KeyError
+
+    with suppress(KeyError):
+        await run(shop, function)
+    assert (heard, await said(shop)) == (([], []) if fails else (["mail"], ["committed"]))
+
+
+async def test_another_connection_cannot_miss_a_joined_sessions_rows(shop, sessions):
+    def function(tx):
+        with tx.join(sessions) as session:
+            session.add(Note(said="committed"))
+            session.commit()
+            with session.get_bind().connect() as connection:
+                connection.execute(text("SELECT * FROM notes"))
+
+    with pytest.raises(NotAllowed, match="cannot see"):
+        await run(shop, function)
 
 
 def write_outside(_tx, sessions):

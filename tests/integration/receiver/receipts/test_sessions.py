@@ -4,11 +4,12 @@
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from contextvars import Context
 
 import pytest
 from sqlalchemy import create_engine, event, select, text, update
 from sqlalchemy.exc import DBAPIError, IntegrityError
-from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.orm import sessionmaker
 
 from receiver import App, once
 from receiver.celery import joining
@@ -94,17 +95,18 @@ def test_an_exception_undoes_the_commits_of_the_function(shop, sessions, in_task
 
 
 def lose_connection(shop, session):
-    shop.sql(f"KILL {session.scalar(text('SELECT CONNECTION_ID()'))}")
+    Context().run(shop.sql, f"KILL {session.scalar(text('SELECT CONNECTION_ID()'))}")
     add(session, "x")
 
 
 def deadlock(shop, session):
     """The rival has written more, so MySQL rolls the session back."""
     with shop.engine.connect() as rival, ThreadPoolExecutor(1) as pool:
-        rival.execute(Word.__table__.insert(), [{"id": -number, "word": "x"} for number in range(2, 99)])
+        rows = [{"id": -number, "word": "x"} for number in range(2, 99)]
+        Context().run(rival.execute, Word.__table__.insert(), rows)
         with session.begin_nested():
             session.execute(text("INSERT INTO words VALUES (-1, 'x')"))
-            pool.submit(rival.execute, text("INSERT INTO words VALUES (-1, 'x')"))
+            Context().run(pool.submit, rival.execute, text("INSERT INTO words VALUES (-1, 'x')"))
             session.execute(text("INSERT INTO words VALUES (-2, 'x')"))
 
 
@@ -192,7 +194,7 @@ def test_a_session_with_binds_uses_its_only_engine(shop, sessions):
     assert shop.words() == "a"
 
 
-@pytest.mark.parametrize("way", ["second session", "or engine", "isolation_level"])
+@pytest.mark.parametrize("way", ["second session", "engine or", "isolation_level"])
 def test_a_write_that_would_escape_the_receipt_is_refused(shop, way):
     sessions = Sessions("maker", shop.dsn, pool_size=2)
 
@@ -230,15 +232,69 @@ def test_a_second_session_cannot_write_in_a_step_whenever_it_has_begun(shop, beg
     assert shop.words() == "a"
 
 
-def test_a_connection_of_the_engine_can_write_in_a_step(shop):
+def through_the_engine(sessions):
+    with sessions.engine.begin() as connection:
+        connection.execute(text("INSERT INTO words (word) VALUES ('a')"))
+
+
+def after_a_comment(sessions):
+    with sessions.factory.begin() as second:
+        second.execute(text("# why\nINSERT INTO words (word) VALUES ('a')"))
+
+
+def in_a_thread(sessions):
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(through_the_engine, sessions)
+
+
+@pytest.mark.parametrize("write", [through_the_engine, after_a_comment, in_a_thread])
+def test_a_write_through_another_connection_is_refused_even_if_it_is_caught(shop, write):
     sessions = Sessions("maker", shop.dsn, pool_size=2)
 
     def note(session):
-        with sessions.engine.begin() as connection, Session(connection) as second:
-            connection.execute(text("INSERT INTO words (word) VALUES ('a')"))
-            add(second, "b")
+        add(session, "b")
+        with suppress(RuntimeError):
+            write(sessions)
 
-    shop.in_task(sessions, lambda: sessions.once(note))
+    with pytest.raises(RuntimeError, match="RECEIVER_ACCEPT_OUTSIDE_WRITES"):
+        shop.in_task(sessions, lambda: sessions.once(note))
+    assert shop.words() == ""
+
+
+def test_such_a_write_can_be_accepted(shop, monkeypatch):
+    monkeypatch.setenv("RECEIVER_ACCEPT_OUTSIDE_WRITES", "1")
+    sessions = Sessions("maker", shop.dsn, pool_size=2)
+    shop.in_task(sessions, lambda: sessions.once(lambda session: through_the_engine(sessions)))
+    assert shop.words() == "a"
+
+
+@ALL
+def test_a_listener_of_after_commit_waits_for_the_real_commit(shop, sessions):
+    mails = []
+
+    def save(session):
+        event.listen(session() if callable(session) else session, "after_commit", lambda _: mails.append(word.word))
+        session.add(word := Word(word="a"))
+        session.commit()
+        assert word.id
+        crash_first()
+
+    shop.in_task(sessions, lambda: sessions.once(save))
+    assert (mails, shop.words()) == (["a"], "a")
+
+
+def test_with_such_a_listener_a_function_commits_only_once(shop):
+    sessions = Sessions("maker", shop.dsn)
+    event.listen(sessions.factory, "after_commit", lambda _: None)
+
+    def save(session):
+        add(session, "a")
+        session.commit()
+        session.execute(text("INSERT INTO words (word) VALUES ('b')"))
+
+    with pytest.raises(RuntimeError, match="defer_listeners=False"):
+        once(save, session=sessions.factory)()
+    once(save, session=sessions.factory, defer_listeners=False)()
     assert shop.words() == "ab"
 
 
@@ -347,8 +403,8 @@ def test_sent_tasks_commit_with_the_receipt(shop, sessions):
     assert sorted(received) == ["a", "listener"]
 
 
-@ALL
-def test_a_listener_that_raises_once_runs_in_the_retry(shop, sessions):
+@kinds("scoped")
+def test_a_listener_that_need_not_wait_and_raises_once_runs_in_the_retry(shop, sessions):
     received, failures = [], [KeyError()]
 
     @shop.task()
@@ -360,14 +416,14 @@ def test_a_listener_that_raises_once_runs_in_the_retry(shop, sessions):
         if failures:
             raise failures.pop()
 
-    def save(session):
-        event.listen(session() if callable(session) else session, "after_commit", listener)
-        add(session)
+    def save():
+        event.listen(sessions.factory(), "after_commit", listener)
+        add(sessions.factory)
 
     @shop.task(autoretry_for=(KeyError,), default_retry_delay=0)
     def work():
         with sessions.opened():
-            sessions.once(save)
+            once(save, session=sessions.factory, defer_listeners=False)()
 
     shop.finish(work.delay())
     assert (shop.words(), received, failures) == ("a", ["sent"], [])

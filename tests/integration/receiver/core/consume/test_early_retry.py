@@ -6,7 +6,6 @@ from functools import partial
 import pytest
 from structlog.testing import capture_logs
 
-from orbit.mysql.connection import session
 from orbit.sdk import OrbitClient, OrbitError
 from receiver import Receiver, Router
 from receiver.core.quarantine.rows import Quarantine
@@ -127,9 +126,18 @@ async def test_a_restart_makes_failed_results_due_without_an_attempt(shop):
     assert [(line["count"], line["cause"]) for line in lines if line["event"] == "failed events are due"] == [(2, None)]
 
 
-async def test_a_result_that_has_left_rows_waits_for_an_operator(shop, monkeypatch):
-    # A server with GTIDs refuses such a write in a transaction, unless it is not logged.
-    monkeypatch.setattr(session, "SETTINGS", (*session.SETTINGS, session.Setting("sql_log_bin", "0", "")))
+@pytest.fixture
+async def without_gtids(shop):
+    """As by default before MySQL 9, the server accepts a transaction that writes a table without rollback."""
+    for setting in ("gtid_mode = ON_PERMISSIVE", "gtid_mode = OFF_PERMISSIVE", "enforce_gtid_consistency = OFF"):
+        await shop.sql(f"SET GLOBAL {setting}")
+    yield
+    for setting in ("enforce_gtid_consistency = ON", "gtid_mode = ON_PERMISSIVE", "gtid_mode = ON"):
+        await shop.sql(f"SET GLOBAL {setting}")
+
+
+@pytest.mark.usefixtures("without_gtids")
+async def test_a_result_that_has_left_rows_waits_for_an_operator(shop):
     await shop.sql("ALTER TABLE orders ENGINE = MyISAM")
     await cancelled_task(shop.api)
     async with shop.release():

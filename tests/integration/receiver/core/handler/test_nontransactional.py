@@ -48,7 +48,7 @@ async def test_the_result_fails_with_the_way_out(receiver, lane, handler):
 
 @pytest.mark.parametrize("handler", [writes, queues])
 async def test_no_call_of_a_batch_is_repeated(receiver, handler):
-    events = [event_of(number, key=f"{'logged' if number >= 20 else 'plain'} {number}") for number in range(40)]
+    events = [event_of(number, key=f"{'logged' if number >= 20 else 'plain'}-{number}") for number in range(40)]
     outcomes = await apply_together(receiver, handler, events)
     rows = await attempts(receiver)
     held = {event.key for event, end in zip(events, outcomes, strict=True) if "RowsNotRolledBack" in str(end)}
