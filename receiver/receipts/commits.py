@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.sdk.usercode.exceptions import is_ours
 from orbit.sdk.usercode.functions import called
+from receiver.core.orm import after_commit
 from receiver.receipts.call import name_of
 
 if TYPE_CHECKING:
@@ -47,7 +48,8 @@ def warn_about_commit() -> None:
     user_frames = []
     # From the inside out, the stack has our hook, then SQLAlchemy and the user's code, and then our code that has
     # called the function.
-    for frame in dropwhile(is_ours, _caller_frames()):
+    frames = (frame for frame in _caller_frames() if frame.f_globals.get("__name__") != after_commit.__name__)
+    for frame in dropwhile(is_ours, frames):
         if is_ours(frame):
             # Our own code has made this commit, as at the end of an inner call of `once`.
             if frame.f_globals["__name__"] in _OUR_COMMITTING_MODULES:

@@ -99,7 +99,7 @@ def _install_django_hook() -> None:
                 check(self.db, self.cursor, str(sql))
             _before_outside_statement(self.cursor, str(sql), is_mysql=is_mysql)
             if is_mysql:
-                _refuse_replica(self.cursor)
+                _refuse_replica(self.cursor, self.db.settings_dict["NAME"])
         return execute(self, sql, *arguments, **options)
 
     cursors._execute_with_wrappers = watched  # noqa: SLF001
@@ -116,13 +116,13 @@ def _before_outside_statement(cursor: Any, sql: str, *, is_mysql: bool) -> None:
         call.dbapi.use_elsewhere(may_block=CURRENT_CALL.get() is not None)
 
 
-def _refuse_replica(cursor: Any) -> None:
+def _refuse_replica(cursor: Any, database: str) -> None:
     """A router of Django sends reads there unasked, and a call would then miss the rows of the one before it."""
-    if (call := active_call()) is None or call.django_state is None or is_own_query():
+    call = active_call()
+    if call is None or call.django_state is None or is_own_query() or database != call.dbapi.application.database:
         return
-    cursor.execute("SELECT DATABASE(), @@read_only OR @@innodb_read_only")
-    ((database, is_read_only),) = cursor.fetchall()
-    if is_read_only and database == call.dbapi.application.database:
+    cursor.execute("SHOW VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only') AND Value = 'ON'")
+    if cursor.fetchall():
         call.dbapi.refuse(_REPLICA)
 
 

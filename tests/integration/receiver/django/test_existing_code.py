@@ -53,5 +53,5 @@ async def test_django_is_set_up_before_the_handler_is_imported(receiver, tmp_pat
         "PYTHONPATH": str(tmp_path),
     }
     async with ReceiverProcess("doctor", variables=variables) as process:
-        _, out = await process.ended(within_s=120)
-    assert [line for line in out.splitlines() if line.startswith("ready:")] == ["ready: True"], process.noise
+        await process.ended(within_s=120)
+    assert process.noise == ["ready: True"]

@@ -215,7 +215,7 @@ def test_the_check_does_not_begin_a_steps_snapshot(shop):
     sessions = Sessions("maker", shop.dsn, isolation_level="REPEATABLE READ")
 
     def count(session):
-        shop.sql("INSERT INTO words (word) VALUES ('a')")
+        Context().run(shop.sql, "INSERT INTO words (word) VALUES ('a')")  # as another program would
         return session.scalar(text("SELECT COUNT(*) FROM words"))
 
     assert shop.in_task(sessions, lambda: crash_first() or sessions.once(count, key=1)) == 1

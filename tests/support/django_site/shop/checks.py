@@ -380,9 +380,9 @@ class Handlers(TransactionTestCase):
             db.connections.close_all()
 
         def write(_):
-            make("uncommitted")
             (thread := threading.Thread(target=look)).start()
             thread.join()
+            make("afterwards")
 
         run(write)
         assert seen == [set()]
