@@ -7,6 +7,7 @@ Plugins patch their framework for the whole process, so each site runs in its ow
 - `with_cachalot`, `with_cacheops`, `with_django`, `with_sqlalchemy`: the plugins of each site
 - `ways`: run the same calls in the framework's transaction, or in the receiver
 - `scenarios`: the calls, and what is observed
+- `joined_continuum`: a program of its own, for several commits inside `transaction.join`
 
 To add a plugin, pin it in requirements.txt, give it a class like those in `with_django`, and name it in `SITES`. An app
 of Django also goes into `django_site`.
