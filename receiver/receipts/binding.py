@@ -67,13 +67,13 @@ class Binding(SessionBinding):
                 for session in reversed(self._sessions):
                     if self._must_commit(session):
                         session.commit()
-            if self._refusal is not None:  # the function has caught it
-                raise self._refusal
         finally:
             for session in reversed(self._sessions):
                 with suppress(SQLAlchemyError):
                     self._end_transaction(session)
             self.listeners.release()
+        if self._refusal is not None:  # even if the function has caught it
+            raise self._refusal
 
     def _end_transaction(self, session: Session) -> None:
         if not self.listeners.may_only_read(session):

@@ -17,8 +17,12 @@ if TYPE_CHECKING:
 
 COMMITS_ONCE: Final = (
     "your sessions have after_commit listeners, which wait for the real COMMIT, so they can commit only once, and then"
-    " only read: commit at the end, and flush() before. If these listeners may run early and more than once, pass"
-    " defer_listeners=False to join() or once()"
+    " only read: commit at the end, flush() before, and remove any later commit() or rollback(). If these listeners may"
+    " run early, and again in each repetition of the call, pass defer_listeners=False to join() or once()"
+)
+_CHANGED_INFO: Final = (
+    "session.info was changed after the commit, whose after_commit listeners wait for the real COMMIT, and would see"
+    " that: change it in a listener of after_transaction_end instead"
 )
 
 _NO_READS: Final = ("before_commit", "before_flush", "transient_to_pending", "after_rollback")
@@ -39,6 +43,11 @@ class WaitingCommit:
             partial(listener, session) for listener in listeners_of_application(session.dispatch.after_commit)
         ]
         self.on_any_end: list[Callable[[], object]] = []
+        self._info = _outline(session.info)
+
+    @property
+    def has_changed_info(self) -> bool:
+        return _outline(self.session.info) != self._info
 
     def announce_commit(self) -> None:
         with ExitStack() as stack:
@@ -82,6 +91,9 @@ class CommitListeners:
             setattr(dispatch, name, _Event(replaced[name], handle))
 
     def release(self) -> None:
+        """Call this when the call has ended, and before it is stored."""
+        if self.waiting is not None and self.waiting.has_changed_info:
+            self._fail(_CHANGED_INFO)
         while self._replaced:
             session, events = self._replaced.popitem()
             for name, listeners in events.items():
@@ -145,6 +157,11 @@ def _is_ours(listener: object) -> bool:
 
 def listeners_of_application(listeners: Iterable[Any]) -> list[Any]:
     return [listener for listener in listeners if not _is_ours(listener)]
+
+
+def _outline(info: dict[Any, Any]) -> dict[Any, object]:
+    """Return enough to tell whether an entry was added, removed, replaced, filled or emptied."""
+    return {key: (id(value), isinstance(value, list | set | dict) and len(value)) for key, value in info.items()}
 
 
 def _call_all(functions: Iterable[Callable[[], object]]) -> None:

@@ -137,6 +137,9 @@ class Program:
         def set_actor(connection, *_):
             connection.cursor().execute("SET @actor = 7")
 
+        def reset_actor(connection, *_):
+            connection.cursor().execute("SET @actor = NULL")
+
         notes = [
             (self._factory, "before_flush", note),
             (self._factory, "after_commit", mail_and_forget),
@@ -145,7 +148,7 @@ class Program:
         listeners = {
             "mail": notes,
             "audit": [*notes, (self._factory, "before_commit", audit)],
-            "actor of the pool": [(self._engine, "checkout", set_actor)],
+            "actor of the pool": [(self._engine, "checkout", set_actor), (self._engine, "checkin", reset_actor)],
             "actor of the engine": [(self._engine, "begin", lambda connection: set_actor(connection.connection))],
             "audit of the engine": [(self._engine, "commit", audit_commit)],
         }

@@ -49,8 +49,8 @@ if TYPE_CHECKING:
 _OWN_SESSIONS: Final[ContextVar[OwnSessions]] = ContextVar("receiver_own_sessions")
 
 _UNWRITTEN: Final = (
-    f"a session of your own has unwritten changes at {{line}}: use it inside {JOIN}, and call its commit(), or its"
-    " rollback() to discard them"
+    f"a session of your own has unwritten changes at {{line}}: call its commit() inside {JOIN}, or its rollback() to"
+    " discard them"
 )
 _UNCOMMITTED: Final = "a joined session is closed at {line}, and has uncommitted rows: call its commit() or rollback()"
 _CANNOT_UNDO: Final = (

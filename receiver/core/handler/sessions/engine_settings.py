@@ -26,9 +26,9 @@ _NAMES: Final = ", ".join(f"'{name}'" for name in TAKEN_OVER if name != "collati
 _agreeing: Final[WeakKeyDictionary[Pool, Application]] = WeakKeyDictionary()
 
 
-def require_same_settings(engine: Engine, dbapi: GuardedConnection) -> None:
+def require_same_settings(engine: Engine, dbapi: GuardedConnection, *, may_have_changed: bool) -> None:
     """Raise NotAllowed, or SQLAlchemy's errors. This blocks, or needs a greenlet."""
-    if _agreeing.get(engine.pool) == dbapi.application:
+    if _agreeing.get(engine.pool) == dbapi.application and not may_have_changed:
         return
     with own_queries():
         with connection_of(engine, engine.pool) as connection:
@@ -38,7 +38,7 @@ def require_same_settings(engine: Engine, dbapi: GuardedConnection) -> None:
         names = " and ".join(sorted(name for name, _ in lacking))
         dbapi.refuse(
             f"your engine's connections set {names}, but the handler has another value: add the same SET statement to"
-            " the receiver's DSN, as its init_command"
+            " the receiver's DSN as its init_command, URL-encoded, so that a + becomes %2B"
         )
     _agreeing[engine.pool] = dbapi.application
 

@@ -37,7 +37,11 @@ _UNDOES_OTHERS: Final = (
 
 _SEES_OTHERS: Final = (
     "another session or connection has uncommitted rows, which this one would see inside the handler's transaction:"
-    " use that session here too, or commit it first"
+    " let this code use that session or its connection(), or commit it first"
+)
+_SHARES_VARIABLES: Final = (
+    "your code uses @variables, which two open connections would share inside the handler's transaction: let the"
+    " second place use the first one's session or its connection(), or commit that session first"
 )
 _NOT_SERIALIZABLE: Final = (
     "a handler's transaction is READ COMMITTED, and cannot become SERIALIZABLE: lock what you read with FOR UPDATE"
@@ -69,6 +73,7 @@ class Peers:
     def __init__(self) -> None:
         self.open: set[JoinedConnection] = set()
         self.last_sender: JoinedConnection | None = None
+        self.use_variables = False
         self.have_committed_rows = False
         """Whether the code, also through Django, expects other connections to see rows that it has written."""
 
@@ -87,8 +92,7 @@ class JoinedConnection(PoolProxiedConnection):
         self._call, self._dbapi, self._peers = call, call.dbapi, call.peers
         self.set_isolation_level(isolation_level)
         self.on_close: Callable[[], object] = lambda: None
-        self.is_connecting = False
-        """Whether the pool's listeners of `connect` are running."""
+        self.is_in_pool_listener = self.has_left_settings_out = False
         self.application, self.guard, self.escape = call.dbapi.application, call.dbapi.guard, call.dbapi.escape
         self.dbapi_connection = self.driver_connection = self
         self._info: dict[Any, Any] = {}
@@ -137,8 +141,8 @@ class JoinedConnection(PoolProxiedConnection):
         return class_like(cursor or cursorclass, Cursor)(self)
 
     def send(self, statements: Sequence[Outgoing]) -> list[Result]:
-        if self.is_connecting:
-            statements = [Outgoing("DO 0") if _sets_settings(each.sql) else each for each in statements]
+        if self.is_in_pool_listener:
+            statements = list(map(self._without_settings, statements))
         with self._sending(statements) as writes:
             results = self._dbapi.send(statements)
             self._has_changed_rows |= writes and any(result.affected_rows for result in results)
@@ -233,6 +237,16 @@ class JoinedConnection(PoolProxiedConnection):
         self._peers.last_sender = self
         self._has_changed_rows = mark.had_changed_rows
 
+    def _uses_variable(self, sql: str) -> bool:
+        return "@" in sql and _USER_VARIABLE.search(self.guard.mask(sql)) is not None
+
+    def _without_settings(self, statement: Outgoing) -> Outgoing:
+        """Leave a SET of session variables out. `engine_settings` checks that the handler has their values already."""
+        if first_word(statement.sql) != "SET" or self._uses_variable(statement.sql):
+            return statement
+        self.has_left_settings_out = True
+        return Outgoing("DO 0")
+
     def _queue(self, sql: str) -> None:
         try:
             self._dbapi.send_later([Outgoing(sql)], self._call.new_queued())
@@ -244,6 +258,9 @@ class JoinedConnection(PoolProxiedConnection):
     def _sending(self, statements: Sequence[Outgoing]) -> Iterator[bool]:
         """Yield whether the statements write."""
         self._begin()
+        self._peers.use_variables |= any(self._uses_variable(statement.sql) for statement in statements)
+        if self._peers.use_variables and len(self._peers.open) > 1 and not is_own_query():
+            self._dbapi.refuse(_SHARES_VARIABLES)
         writes = any(is_write(statement.sql) for statement in statements)
         with self._inside_own_savepoints():
             try:
@@ -263,8 +280,3 @@ class JoinedConnection(PoolProxiedConnection):
             yield
         finally:
             OPEN_SAVEPOINTS.reset(token)
-
-
-def _sets_settings(sql: str) -> bool:
-    """A handler has these already, as `engine_settings` has checked."""
-    return first_word(sql) == "SET" and _USER_VARIABLE.search(sql) is None

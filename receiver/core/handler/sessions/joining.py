@@ -18,11 +18,11 @@ from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import greenlet_spawn
 from sqlalchemy.util.concurrency import in_greenlet
 
+from receiver.core.handler.sessions import pool_events
 from receiver.core.handler.sessions.engine import is_handler_session
 from receiver.core.handler.sessions.engine_settings import require_same_settings
 from receiver.core.handler.sessions.joined_connection import LentConnection
 from receiver.core.handler.sessions.joined_dbapi import JoinedConnection
-from receiver.core.handler.sessions.pool_events import check_in, check_out
 from receiver.core.handler.sql.dbapi import is_own_query, own_queries
 from receiver.core.handler.sql.guard import Advice, NotAllowed
 from receiver.core.orm.binding import SessionBinding, active_binding
@@ -120,18 +120,20 @@ class Join(SessionBinding):
                 dbapi.refuse(ON_OTHER_SERVER)
             return None
         dbapi.leave_batch()
-        require_same_settings(engine, dbapi)
         joined = JoinedConnection(self.call, destination.isolation_level)
         self._connections[joined] = None
         joined.on_close = partial(self._take_back, engine.pool, joined)
-        check_out(engine.pool, joined, is_new=engine.pool not in self._used_pools)
-        self._used_pools.add(engine.pool)
+        if engine.pool not in self._used_pools:
+            self._used_pools.add(engine.pool)
+            pool_events.connect(engine.pool, joined)
+        pool_events.check_out(engine.pool, joined)
+        require_same_settings(engine, dbapi, may_have_changed=joined.has_left_settings_out)
         return joined
 
     def _take_back(self, pool: Pool, joined: JoinedConnection) -> None:
         del self._connections[joined]
         if not self.call.dbapi.ended:
-            check_in(pool, joined)
+            pool_events.check_in(pool, joined)
 
     def on_begin(self, session: Session, connection: LentConnection) -> None:
         if session.bind is connection:  # its transaction and its end are then the caller's

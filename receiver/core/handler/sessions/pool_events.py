@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from receiver.core.handler.sessions.joined_dbapi import JoinedConnection
 
 
-def check_out(pool: Pool, joined: JoinedConnection, *, is_new: bool) -> None:
-    """With `is_new`, the pool would have had to connect."""
-    if is_new:
-        joined.is_connecting = True
-        _call(pool.dispatch.connect, joined, joined)
-        joined.is_connecting = False
+def connect(pool: Pool, joined: JoinedConnection) -> None:
+    _call(pool.dispatch.connect, joined, joined)
+    joined.has_left_settings_out = False  # unlike those of a checkout, they cannot differ from call to call
+
+
+def check_out(pool: Pool, joined: JoinedConnection) -> None:
     _call(pool.dispatch.checkout, joined, joined, joined)
 
 
@@ -33,7 +33,11 @@ def check_in(pool: Pool, joined: JoinedConnection) -> None:
     _call(pool.dispatch.checkin, joined, joined)
 
 
-def _call(listeners: Any, *arguments: object) -> None:
-    for listener in listeners_of_application(listeners):
-        if not is_builtin(listener):
-            listener(*arguments)
+def _call(listeners: Any, joined: JoinedConnection, *arguments: object) -> None:
+    joined.is_in_pool_listener = True
+    try:
+        for listener in listeners_of_application(listeners):
+            if not is_builtin(listener):
+                listener(joined, *arguments)
+    finally:
+        joined.is_in_pool_listener = False

@@ -38,7 +38,10 @@ _REFUSAL_REASONS: Final = {
     **dict.fromkeys(("COMMIT", "ROLLBACK", "BEGIN", "START", "XA"), WHY_NO_COMMIT),
     **dict.fromkeys(("CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"), _DDL),
     "CALL": "a procedure can commit the transaction: run its statements, or make it a stored function",
-    "SET": "other events share the connection's settings: only @variables may be set; see the hint SET_VAR",
+    "SET": (
+        "other events share the connection's settings: only @variables may be set. Put a lasting setting into the"
+        " DSN's init_command instead, and one for a single statement into the hint SET_VAR"
+    ),
 }
 
 _SAVEPOINT: Final = re.compile(

@@ -168,7 +168,8 @@ async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, windo
 
 
 @pytest.mark.long
-async def test_results_with_locked_rows_step_aside_and_lose_no_attempt(shop):
+async def test_in_any_order_results_with_locked_rows_step_aside_and_lose_no_attempt(shop):
+    shop.variables["RECEIVER_ACCEPT_ANY_ORDER"] = "1"
     shop.variables["RECEIVER_HANDLER"] = f"{shop_handler.__name__}:on_result"
     first = await shop.results(1)
     locked = await shop.results(4)

@@ -204,6 +204,13 @@ async def test_a_session_whose_listeners_wait_may_only_read(receiver, lane, fact
     assert (heard, await notes(receiver)) == ([], set())
 
 
+@pytest.mark.parametrize("change", [dict.clear, lambda info: info["added"].append(Note(name="never committed"))])
+async def test_listeners_that_wait_cannot_get_other_notes(lane, factory, change):
+    announcing(factory, print)
+    with pytest.raises(HandlerFailed, match=r"session\.info"):
+        await apply(lane, joined(factory, lambda session: (commit(session, "a"), change(session.info))))
+
+
 async def test_listeners_that_need_not_wait_run_at_each_commit(lane, factory):
     heard = []
     announcing(factory, heard.append)

@@ -122,15 +122,26 @@ async def test_the_listeners_of_the_engine_and_its_pool_run(receiver, lane, engi
     assert await notes(receiver) == {"by 7"}
 
 
+async def test_two_open_connections_cannot_share_a_variable(lane, engine):
+    def work(session):
+        session.execute(sa.text("SET @actor = 'ann'"))
+        with engine.begin() as connection:
+            connection.execute(ADD_ACTOR)
+
+    with pytest.raises(HandlerFailed, match="@variables"):
+        await apply(lane, joined(engine, work))
+
+
 async def test_a_listener_that_needs_the_drivers_connection_is_refused(lane, engine):
     sa.event.listen(engine, "checkout", lambda connection, *_: connection.thread_id())
     with pytest.raises(HandlerFailed, match="has no thread_id"):
         await apply(lane, joined(engine, lambda session: commit(session, add("a"))))
 
 
-async def test_an_engines_session_settings_must_be_the_handlers_too(receiver, lane, engine):
+@pytest.mark.parametrize("name", ["connect", "checkout"])
+async def test_an_engines_session_settings_must_be_the_handlers_too(receiver, lane, engine, name):
     statement = "SET div_precision_increment = 1"
-    sa.event.listen(engine, "connect", lambda connection, _: connection.cursor().execute(statement))
+    sa.event.listen(engine, name, lambda connection, *_: connection.cursor().execute(statement))
     handler = joined(engine, lambda session: commit(session, sa.text("INSERT INTO notes VALUES (ROUND(1 / 3, 1))")))
     with pytest.raises(HandlerFailed, match=r"div_precision_increment.*init_command"):
         await apply(lane, handler)

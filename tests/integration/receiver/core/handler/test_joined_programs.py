@@ -34,4 +34,4 @@ async def test_no_program_differs_in_silence(receiver, lane, count, record_prope
         ends[getattr(end, "reason", "stored")[:60]] += 1
     record_property("ends", dict(ends))
     assert not different, f"{len(different)} of {ends}"
-    assert ends["stored"] > count / 2, ends
+    assert ends["stored"] > count / 3, ends
