@@ -39,7 +39,7 @@ from orbit.mysql.errors import (
 from orbit.mysql.sampling.sampler import sampler_for
 from orbit.mysql.statement import Source, statement_of
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes, idle_clock
-from orbit.mysql.transaction import Transaction
+from orbit.mysql.transaction import Transaction, warns_of_left_rows
 
 if TYPE_CHECKING:
     from orbit.mysql.allowance import Allowance
@@ -309,7 +309,8 @@ class Lane:
         try:
             async with asyncio.timeout(self._times.cleanup_s):
                 answer = await connection.send(b"ROLLBACK")
-            transaction.has_left_rows = transaction.ran_application and bool(answer.warning_count)
+                if transaction.ran_application and answer.warning_count:
+                    transaction.has_left_rows = warns_of_left_rows(await connection.send(b"SHOW WARNINGS"))
         except BaseException as caught:  # noqa: BLE001 - raised again below unless it only says that the link is gone
             error = caught
         if error is not None or connection.in_transaction:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from orbit.error_numbers import NO_SUCH_TABLE
+from orbit.error_numbers import NO_SUCH_TABLE, NOT_ROLLED_BACK
 from orbit.mysql.connection.application import READ_SERVER, Application, Server, choose_session
 from orbit.mysql.connection.driver import Connection, Result
 from orbit.mysql.connection.session import row_lock_timeout
@@ -33,6 +33,7 @@ __all__ = [
     "Done",
     "Precondition",
     "Transaction",
+    "warns_of_left_rows",
 ]
 
 EMPTY_ROLLBACK: Final = ("SAVEPOINT `is all undone`", "ROLLBACK TO `is all undone`")
@@ -40,6 +41,11 @@ EMPTY_ROLLBACK: Final = ("SAVEPOINT `is all undone`", "ROLLBACK TO `is all undon
 
 _IDENTITY: Final = Statement("SELECT CONNECTION_ID(), @@server_uuid")
 _NO_PARAMETERS: Final[Mapping[str, Parameter]] = MappingProxyType({})
+
+
+def warns_of_left_rows(warnings: Result) -> bool:
+    """Take the answer to SHOW WARNINGS after a rollback. A stored function's temporary table gives another warning."""
+    return any(code == NOT_ROLLED_BACK for _level, code, _message in warnings.rows or ())
 
 
 class Done(NamedTuple):
@@ -214,7 +220,7 @@ class Transaction:
     async def is_undoable(self) -> bool:
         """Return whether a rollback would undo all writes so far. Raises the exceptions of `execute`."""
         *_, rollback = await self._run([(Statement(sql), _NO_PARAMETERS) for sql in EMPTY_ROLLBACK])
-        return not rollback.warning_count
+        return not (rollback.warning_count and warns_of_left_rows(await self._exchange.send(b"SHOW WARNINGS")))
 
     async def application(self) -> Application:
         """Return the session that `run_as_application` uses. Raises the exceptions of `execute`."""

@@ -43,7 +43,7 @@ class WaitingCommit:
             partial(listener, session) for listener in listeners_of_application(session.dispatch.after_commit)
         ]
         self.on_any_end: list[Callable[[], object]] = []
-        self._info = _outline(session.info)
+        self._info, self._kept_for_their_ids = _outline(session.info), list(session.info.values())
 
     @property
     def has_changed_info(self) -> bool:

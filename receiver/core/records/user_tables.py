@@ -30,6 +30,13 @@ _TRIGGERS: Final = sql(
 COUNT_EVENTS: Final = sql(
     "SELECT COUNT(*) FROM receiver_inbox WHERE consumer_name IN ($names) AND queue_id = $queue_id"
 )
+_MAX_NAMED_TABLES: Final = 10
+WITHOUT_ROLLBACK: Final = Statement(
+    "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'"  # noqa: S608
+    " AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')"
+    " AND ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS = 'NO')"
+    f" ORDER BY TABLE_SCHEMA, TABLE_NAME LIMIT {_MAX_NAMED_TABLES}"
+)
 
 
 class UserTable(NamedTuple):

@@ -17,7 +17,6 @@ from orbit.mysql.checks.server import Problem, Requirements, check_settings, exp
 from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
 from orbit.mysql.connection.session import COLLATION
 from orbit.mysql.errors import StatementFailed
-from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
 from receiver.core.records.schema import (
     SHAPES,
@@ -28,6 +27,7 @@ from receiver.core.records.schema import (
     shapes_of,
 )
 from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.records.user_tables import WITHOUT_ROLLBACK
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -40,13 +40,6 @@ INIT_ADVICE: Final = "run: receiver init"
 
 USE_INNODB: Final = "if your function writes to them, run: ALTER TABLE ... ENGINE = InnoDB"
 
-_MAX_NAMED_TABLES: Final = 10
-_WITHOUT_ROLLBACK: Final = Statement(
-    "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'"  # noqa: S608
-    " AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')"
-    " AND ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS = 'NO')"
-    f" ORDER BY TABLE_SCHEMA, TABLE_NAME LIMIT {_MAX_NAMED_TABLES}"
-)
 
 _DEFAULT_UTF8MB3: Final = frozenset({"collation_connection=utf8mb3_general_ci", "collation_connection=utf8_general_ci"})
 """Django before 5.2 connects like this by default, and utf8mb4 has all its characters. Older servers call it utf8."""
@@ -97,7 +90,7 @@ def _judge_further_tables(found: Mapping[str, TableShape]) -> Iterator[Problem]:
 
 async def tables_without_rollback(transaction: Transaction) -> str:
     """Return the names of the first tables whose changes no transaction undoes, or an empty text."""
-    return ", ".join(map(".".join, await transaction.fetch(_WITHOUT_ROLLBACK)))
+    return ", ".join(map(".".join, await transaction.fetch(WITHOUT_ROLLBACK)))
 
 
 async def check_session(transaction: Transaction) -> None:

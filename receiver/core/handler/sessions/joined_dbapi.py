@@ -176,10 +176,12 @@ class JoinedConnection(PoolProxiedConnection):
 
     def close(self) -> None:
         if self in self._peers.open:
-            self.rollback()
-            self.on_close()
-            self.rollback()
-            self._peers.open.discard(self)
+            try:
+                self.rollback()
+                self.on_close()
+                self.rollback()  # for what the pool's listeners have not committed
+            finally:
+                self._peers.open.discard(self)
 
     def _close_special(self, transaction_reset: bool = False) -> None:
         """SQLAlchemy's Connection calls this instead of `close` if it has just rolled back."""

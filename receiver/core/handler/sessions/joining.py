@@ -131,7 +131,7 @@ class Join(SessionBinding):
         return joined
 
     def _take_back(self, pool: Pool, joined: JoinedConnection) -> None:
-        del self._connections[joined]
+        self._connections.pop(joined, None)
         if not self.call.dbapi.ended:
             pool_events.check_in(pool, joined)
 

@@ -61,6 +61,19 @@ async def test_such_a_table_can_be_read(lane):
     assert (await apply(lane, lambda tx, _: tx.execute("INSERT INTO notes SELECT name FROM attempts"))).applied
 
 
+async def test_a_temporary_table_of_a_stored_function_leaves_no_rows(receiver, lane):
+    await receiver.sql(
+        "CREATE FUNCTION scratch() RETURNS INT READS SQL DATA"
+        " BEGIN CREATE TEMPORARY TABLE sums (n INT); DROP TEMPORARY TABLE sums; RETURN 1; END"
+    )
+    try:
+        with pytest.raises(HandlerFailed, match="KeyError"):
+            await apply(lane, lambda tx, event: (tx.fetch("SELECT scratch()"), fails_afterwards(tx, event)), key="a")
+        assert (await apply(lane, lambda tx, _: tx.execute("INSERT INTO notes VALUES (scratch())"))).applied
+    finally:
+        await receiver.sql("DROP FUNCTION scratch")
+
+
 async def test_the_option_allows_the_write(receiver, lane):
     assert (await apply(lane, writes, key="logged", mistakes=Mistakes(accept_outside_writes=True))).applied
     assert await attempts(receiver) == ["logged"]
