@@ -220,7 +220,10 @@ class Transaction:
     async def is_undoable(self) -> bool:
         """Return whether a rollback would undo all writes so far. Raises the exceptions of `execute`."""
         *_, rollback = await self._run([(Statement(sql), _NO_PARAMETERS) for sql in EMPTY_ROLLBACK])
-        return not (rollback.warning_count and warns_of_left_rows(await self._exchange.send(b"SHOW WARNINGS")))
+        if not rollback.warning_count:
+            return True
+        (warnings,) = await self._run([(Statement("SHOW WARNINGS"), _NO_PARAMETERS)])
+        return not warns_of_left_rows(warnings)
 
     async def application(self) -> Application:
         """Return the session that `run_as_application` uses. Raises the exceptions of `execute`."""

@@ -1,4 +1,4 @@
-"""The SQL with which `receiver reprocess --rebuild` examines and empties a table of the application.
+"""The SQL that examines the application's tables for `doctor` and `receiver reprocess --rebuild`, and empties one.
 
 information_schema shows a foreign key only to an account with a privilege on the table that has it, and a trigger only
 to one with TRIGGER.
