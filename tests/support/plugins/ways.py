@@ -8,6 +8,7 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import replace
 
 from orbit.mysql.errors import CommitUnconfirmed
@@ -42,7 +43,8 @@ class Way:
 
     def elsewhere(self, step):
         """Run a step as a page does: in another thread, with its own connection, and outside of any transaction."""
-        return _pages.submit(self.site.outside, step).result(DEADLINE_S)
+        # In the caller's context, the receiver would take it for the work of a running handler.
+        return Context().run(_pages.submit, self.site.outside, step).result(DEADLINE_S)
 
 
 class Plain(Way):
