@@ -1,6 +1,7 @@
 """Which submissions of an app are the same task: in the outbox, in Orbit, and in a replay."""
 
 import asyncio
+from contextvars import copy_context
 from uuid import uuid4
 
 import pytest
@@ -107,18 +108,16 @@ async def test_a_derived_key_that_the_application_passes_on_is_an_ordinary_one(s
 
 async def test_code_that_outlives_the_call_gets_new_keys(shop):
     async def later():
-        await over.wait()
         await shop.commit(mail.statement(0))
 
-    async def start(tx, event):
-        started.append(asyncio.create_task(later()))
+    async def keep_context(tx, event):
+        contexts.append(copy_context())  # as a timer or a callback does
 
-    over, started, event = asyncio.Event(), [], make_event()
+    contexts, event = [], make_event()
     for _ in range(2):
-        await apply(start, event, dsn=shop.dsn)
+        await apply(keep_context, event, dsn=shop.dsn)
         await forget(shop)
-    over.set()
-    await asyncio.gather(*started)
+    await asyncio.gather(*(asyncio.create_task(later(), context=context) for context in contexts))
     assert len(await keys(shop)) == 2
 
 

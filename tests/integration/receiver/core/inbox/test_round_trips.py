@@ -68,5 +68,5 @@ async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api
         connection, number = transactions[-1]
         trace = proxy.transactions(connection)[number]
     # The statements are the session's mark, two INSERTs, two for the family's row, the notes, the key's row in the
-    # outbox, SET, the turn, the handler's own, SET, and the fence.
-    assert (trace.round_trips, trace.statements, trace.ended) == (1 + 3, 12, "COMMIT")
+    # outbox, SET, the turn, the handler's own, SET, the fence, and two that ask whether a rollback would undo all.
+    assert (trace.round_trips, trace.statements, trace.ended) == (1 + 3, 14, "COMMIT")
