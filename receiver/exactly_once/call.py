@@ -20,6 +20,8 @@ from receiver.core.context.origin import ORIGIN
 from receiver.core.handler.checks.watch import install_hooks
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.running.lock_advice import explain_with_lock
+from receiver.core.handler.sessions.joined_dbapi import EnclosingSavepoints
+from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS
 from receiver.core.orm.watch import checking_statements
 from receiver.core.settings import load_mistakes
 from receiver.django.installed import is_django_app_configured, is_django_set_up
@@ -108,11 +110,12 @@ def _open_tx(choice: connections.Choice, passed: tuple[object, ...], *, is_async
     # An eager call runs in a test, whose fixtures may write as they like.
     accepts = ATTEMPT.get() is None or load_mistakes(VARIABLES).accept_outside_writes
     link = Link(choice.connection(*passed), choice.driver, is_async=is_async, accepts_outside_writes=accepts)
-    commits: list[WaitingCommit] = []
-    tx = TaskTransaction(link, commits.append)
+    commits: dict[WaitingCommit, EnclosingSavepoints] = {}
+    tx = TaskTransaction(link, lambda commit: commits.setdefault(commit, EnclosingSavepoints()))
     install_hooks()
     try:
         with ExitStack() as stack:
+            stack.callback(OPEN_SAVEPOINTS.reset, OPEN_SAVEPOINTS.set(()))
             stack.callback(link.end)
             stack.callback(tx._release)  # noqa: SLF001 - hidden from users only
             stack.callback(_OPEN_TX.reset, _OPEN_TX.set(tx))
@@ -130,8 +133,9 @@ def _open_tx(choice: connections.Choice, passed: tuple[object, ...], *, is_async
         if isinstance(link.failure, Exception) and choice.transaction.errno_of(link.failure) is not None:
             raise link.failure from None
         raise
-    for commit in commits:
-        choice.transaction.on_commit(partial(_in_place_of_function, commit.announce_commit, is_async=is_async))
+    for commit, enclosing in commits.items():
+        announce = commit.announce_rollback if enclosing.were_rolled_back else commit.announce_commit
+        choice.transaction.on_commit(partial(_in_place_of_function, announce, is_async=is_async))
 
 
 def _in_place_of_function(listeners: Callable[[], None], *, is_async: bool) -> None:

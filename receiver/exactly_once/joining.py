@@ -1,95 +1,72 @@
-"""`tx.join`: a block in which the application's own SQLAlchemy sessions use the task's transaction."""
+"""`tx.join`, which is a handler's `join` on the connection of `once`."""
 
 from __future__ import annotations
 
-from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from sqlalchemy import Engine
-from sqlalchemy.orm import Session
-
 from receiver.core.handler.sessions.autoflush import has_changes
-from receiver.core.orm.binding import Connect, SessionBinding, active_binding
-from receiver.core.orm.binds import ON_OTHER_SERVER, bind_of, destination_of
-from receiver.exactly_once.engine import JoinedConnection
+from receiver.core.handler.sessions.joined_dbapi import JoinedConnection
+from receiver.exactly_once.link import LinkCursor
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Sequence
 
-    from sqlalchemy import Connection
-    from sqlalchemy.orm import SessionTransaction
+    from sqlalchemy import Engine
+    from sqlalchemy.orm import Session
 
+    from receiver.core.handler.sessions.joining import Join
     from receiver.core.orm.after_commit import CommitListeners
     from receiver.exactly_once.link import Link
 
-_OTHER_DATABASE: Final = "the joined session's engine does not lead to the database of the exactly_once task"
 _UNCOMMITTED: Final = "a joined session has changes that it has not committed: call its commit() or rollback()"
 
 
-class Join(SessionBinding):
-    """Gives the link to each session that chooses an engine for its database."""
+class JoinedTask:
+    """The task as a `JoinedCall`."""
 
-    def __init__(self, link: Link, listeners: CommitListeners) -> None:
-        self._listeners = listeners
-        self.connections: dict[Session, dict[Engine, JoinedConnection]] = {}
-        self._link = link
+    def __init__(self, link: Link, engine: Engine, commit_listeners: CommitListeners) -> None:
+        self.dbapi, self.sync_engine, self.commit_listeners = link, engine, commit_listeners
+        self.joins: list[Join] = []
 
-    @contextmanager
-    def block(self, session: Session, *, defer_listeners: bool) -> Iterator[None]:
-        """Run a block, and close the sessions that have joined in it. With an async engine, this needs a greenlet."""
-        if not self._is_ours(bind_of(session).engine):
-            self._link.refuse(_OTHER_DATABASE)
-        of_outer_block = set(self.connections)
-        was_deferring, self._listeners.is_deferring = self._listeners.is_deferring, defer_listeners
-        self.cover(session, None)
-        try:
-            yield
-            if any(map(self._is_uncommitted, self.connections.keys() - of_outer_block)):
-                self._link.refuse(_UNCOMMITTED)
-        finally:
-            self._listeners.is_deferring = was_deferring
-            with ExitStack() as stack:
-                for joined in self.connections.keys() - of_outer_block:
-                    stack.callback(self.connections.pop, joined)
-                    stack.callback(joined.close)
+    def open_joined(self, isolation_level: str) -> JoinedConnection:
+        return _JoinedToTask(self.dbapi, self.dbapi.peers, isolation_level)
 
-    @contextmanager
-    def applied(self) -> Iterator[None]:
-        if active_binding() is self:
-            yield
-            return
-        with super().applied():
-            yield
-
-    def can_cover(self, session: Session, engine: object) -> bool:
-        return isinstance(engine, Engine) and self._is_ours(engine)
-
-    def cover(self, session: Session, source: object) -> None:
-        if session not in self.connections:
-            self.connections[session] = {}
-            self._listeners.watch(session)
-            if (transaction := session.get_transaction()) is not None:  # it may have begun before the block
-                self.take_over(transaction)
-
-    def connect(self, transaction: SessionTransaction, default_connect: Connect, bind: Any, options: Any) -> Connection:
-        session = transaction.session
-        if not self.can_cover(session, bind):
-            if isinstance(bind, Engine) and destination_of(bind, self._link.server).has_our_name:
-                self._link.refuse(ON_OTHER_SERVER)
-            return default_connect(bind, options)
-        connections = self.connections.setdefault(session, {})
-        self._listeners.watch(session)
-        if bind not in connections:
-            connections[bind] = JoinedConnection(self._link, bind)
-        mode, session.join_transaction_mode = session.join_transaction_mode, "create_savepoint"
-        try:
-            return default_connect(connections[bind], options)
-        finally:
-            session.join_transaction_mode = mode
-
-    def _is_ours(self, engine: Engine) -> bool:
-        destination = destination_of(engine, self._link.server)
-        return destination.has_our_name and destination.is_our_server
+    def before_closing(self, sessions: Sequence[Session], *, has_raised: bool) -> None:
+        if not has_raised and any(map(self._is_uncommitted, sessions)):
+            self.dbapi.fail_with(_UNCOMMITTED)
 
     def _is_uncommitted(self, session: Session) -> bool:
-        return has_changes(session) or any(each.has_uncommitted_writes for each in self.connections[session].values())
+        return has_changes(session) or any(join.has_uncommitted_rows(session) for join in self.joins)
+
+
+class _JoinedToTask(JoinedConnection):
+    _dbapi: Link
+
+    def cursor(self, *arguments: Any, **options: Any) -> Any:
+        return _JoinedCursor(self, self._dbapi, *arguments, **options)
+
+    def _send_about_savepoint(self, sql: str) -> None:
+        try:
+            with self._dbapi.cursor() as cursor:
+                cursor.execute(sql)
+        except self._dbapi.driver.Error as error:
+            # Sessions roll back while they handle the error that the user needs to see.
+            self._dbapi.fail(self._dbapi.wrap(error))
+
+
+class _JoinedCursor(LinkCursor):
+    def __init__(self, joined: JoinedConnection, link: Link, *arguments: Any, **options: Any) -> None:
+        super().__init__(link, *arguments, **options)
+        self._joined = joined
+
+    def execute(self, sql: str, parameters: Any = None) -> Any:
+        if self._joined.leaves_out(sql):
+            sql, parameters = "DO 0", None
+        with self._joined.sending([sql]) as note_affected:
+            note_affected(count := super().execute(sql, parameters))
+        return count
+
+    def executemany(self, sql: str, rows: Sequence[Any]) -> Any:
+        with self._joined.sending([sql]) as note_affected:
+            note_affected(len(rows))  # the first ones stay if a later one fails
+            return super().executemany(sql, rows)

@@ -6,22 +6,28 @@ thread, so they do not block the loop.
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections import deque
-from contextlib import closing
+from contextlib import closing, suppress
+from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
 from asgiref.sync import sync_to_async
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
 from sqlalchemy.util.concurrency import in_greenlet
 
+from orbit.error_numbers import DEADLOCK
 from orbit.mysql.connection.application import READ_SERVER, Server
 from receiver.core.handler.checks.watch import STALE_READ
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE, JOIN, JOIN_INSTEAD
-from receiver.core.handler.sql.guard import NotAllowed, StatementGuard
+from receiver.core.handler.sessions.joined_dbapi import Peers
+from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS, enter_savepoints, is_own_query
+from receiver.core.handler.sql.guard import NotAllowed, Savepoint, StatementGuard
 from receiver.core.handler.sql.timestamps import COLUMNS, MARK, MarkedStatement
 from receiver.core.handler.sql.values import ExpandedList
 from receiver.core.orm.watch import is_for_database
@@ -60,22 +66,28 @@ class Link(PoolProxiedConnection):
 
     def __init__(self, connection: Any, driver: Any, *, is_async: bool, accepts_outside_writes: bool) -> None:
         self.driver = driver
-        self.server = server_of(connection)
+        self.application = server_of(connection)
+        self.guard = StatementGuard(self.application.sql_mode)
+        self.peers = Peers()
         self.dbapi_connection = self.driver_connection = self
         self.failure: BaseException | None = None
         """The first reason why the call must not commit, even if the function has caught that exception."""
-        self.writers: list[object] = []
-        """For each write so far, the connection of SQLAlchemy or Django that has sent it."""
-        self.queued: deque[Callable[[], object]] = deque()
-        """What an async function has passed to `execute_later`."""
-        self.has_joined_commit = False
-        """Whether a joined session has committed a write, which its code then expects every connection to see."""
-        self.has_ended = False
-        self._connection = connection
+        self.ended = False
+        self._queued: deque[Callable[[], object]] = deque()
+        self.real = connection
+        """The driver's own connection."""
         self._is_async, self._accepts_outside_writes = is_async, accepts_outside_writes
         self._lock = threading.RLock()
         self._is_sending_queued = False
         self._info: dict[Any, Any] = {}
+
+    @property
+    def on_loop(self) -> bool:
+        return self._is_async and asyncio._get_running_loop() is not None  # noqa: SLF001 - exported for other loops
+
+    @property
+    def is_oceanbase(self) -> bool:
+        return "OceanBase" in self.application.version
 
     def fail(self, error: BaseException) -> None:
         self.failure = self.failure or error
@@ -87,25 +99,37 @@ class Link(PoolProxiedConnection):
     def refuse(self, reason: str) -> NoReturn:
         raise self.fail_with(reason)
 
+    def refuse_late_use(self) -> NoReturn:
+        raise NotAllowed(_ENDED)
+
+    def wrap(self, error: Exception) -> Exception:
+        """Return a driver's error as SQLAlchemy raises it, so that `once` can read its number."""
+        return DBAPIError.instance(None, None, error, self.driver.Error)
+
     def run(self, statement: Callable[[], T]) -> T:
         """Call a function that uses the connection, after the queued statements."""
 
         def in_order() -> T:
             with self._lock:
-                if self.has_ended:
-                    raise NotAllowed(_ENDED)
+                if self.ended:
+                    self.refuse_late_use()
                 self.send_queued()
                 return statement()
 
         return await_only(sync_to_async(in_order)()) if self._is_async and in_greenlet() else in_order()
+
+    def queue(self, write: Callable[[], object]) -> None:
+        """Run it before the next statement, inside the savepoints that are around the caller now."""
+        self.guard.note_write(OPEN_SAVEPOINTS.get())
+        self._queued.append(partial(copy_context().run, write))
 
     def send_queued(self) -> None:
         if self._is_sending_queued:  # each of them comes through `run`
             return
         self._is_sending_queued = True
         try:
-            while self.queued:
-                self.queued.popleft()()
+            while self._queued:
+                self._queued.popleft()()
         except Exception as error:
             self.fail(error)
             raise
@@ -113,30 +137,55 @@ class Link(PoolProxiedConnection):
             self._is_sending_queued = False
 
     def end(self) -> None:
+        """Accept no more statements, and remove the call's @variables, because the next task gets this connection."""
         with self._lock:
-            self.has_ended = True
+            self.ended = True
+            # An error means that the connection is lost, which `once` finds out too.
+            with suppress(self.driver.Error), closing(self.real.cursor()) as cursor:
+                for statement in self.guard.reset_statements():
+                    cursor.execute(statement)
 
     def check_statement(self, sender: Any, cursor: Any, sql: str) -> None:
         """See a statement that the function sends to any MySQL. `sender` is SQLAlchemy's or Django's connection."""
-        if self.has_ended:
+        if self.ended or (isinstance(cursor, LinkCursor) and cursor.link is self):
             return
-        if sender.connection is self._connection:  # Django's ORM
-            self.run(lambda: None)
-        if sender.connection is self or sender.connection is self._connection:
-            if is_write(sql):
-                self.writers.append(sender)
+        if sender.connection is self.real:  # Django's ORM
+            self.run(lambda: self._track(partial(self.guard.follow, sql)))
         elif is_write(sql):
             if not self._accepts_outside_writes and self._is_for_our_database(cursor, sql):
                 self.refuse(_OUTSIDE_WRITE)
-        elif self.has_joined_commit and self._is_for_our_database(cursor, sql):
+        elif self.peers.have_committed_rows and not is_own_query() and self._is_for_our_database(cursor, sql):
             self.refuse(STALE_READ)
 
     def _is_for_our_database(self, cursor: Any, sql: str) -> bool:
-        return is_for_database(cursor, sql, self.server.server_id, self.server.database)
+        return is_for_database(cursor, sql, self.application.server_id, self.application.database)
+
+    def send(self, sql: str, execute: Callable[[], T]) -> T:
+        """Run a statement of ours or of a joined connection, if a handler could send it too."""
+
+        def checked() -> T:
+            self._track(lambda inside: self.guard.check(sql, self.guard.code_of(sql), inside))
+            try:
+                return execute()
+            except self.driver.Error as error:
+                # A deadlock ends the transaction, so `once` must repeat the call even if the function hides the error.
+                if error.args[:1] == (DEADLOCK,):
+                    self.fail(self.wrap(error))
+                raise
+
+        return self.run(checked)
+
+    def _track(self, show_to_guard: Callable[[Sequence[Savepoint]], Savepoint | None]) -> None:
+        try:
+            if (savepoint := show_to_guard(OPEN_SAVEPOINTS.get())) is not None:
+                enter_savepoints([savepoint])
+        except NotAllowed as refusal:
+            self.fail(refusal)
+            raise
 
     def convert_timestamps(self, sql: str) -> str:
         """Let the times that `expand` has marked keep their instant in a TIMESTAMP column."""
-        with closing(self._connection.cursor()) as cursor:
+        with closing(self.real.cursor()) as cursor:
             cursor.execute("SELECT @@SESSION.sql_mode")
             ((sql_mode,),) = cursor.fetchall()
             marked = MarkedStatement(sql, StatementGuard(sql_mode).quoted_or_comment)
@@ -158,10 +207,10 @@ class Link(PoolProxiedConnection):
         return self._info
 
     def character_set_name(self) -> str:
-        return str(self._connection.character_set_name())
+        return str(self.real.character_set_name())
 
     def cursor(self, *arguments: Any, **options: Any) -> Any:
-        return _Cursor(self, self._connection.cursor(*arguments, **options))
+        return LinkCursor(self, *arguments, **options)
 
     def commit(self) -> None:
         """Do nothing, because `once` commits."""
@@ -177,9 +226,9 @@ class Link(PoolProxiedConnection):
         self.fail(e or NotAllowed(CANNOT_END))
 
 
-class _Cursor:
-    def __init__(self, link: Link, cursor: Any) -> None:
-        self._link, self._cursor = link, cursor
+class LinkCursor:
+    def __init__(self, link: Link, *arguments: Any, **options: Any) -> None:
+        self.link, self._cursor = link, link.real.cursor(*arguments, **options)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._cursor, name)
@@ -194,14 +243,14 @@ class _Cursor:
         self._cursor.close()
 
     def execute(self, sql: str, parameters: Any = None) -> Any:
-        return self._link.run(partial(self._execute, sql, parameters))
+        return self.link.send(sql, partial(self._execute, sql, parameters))
 
     def executemany(self, sql: str, rows: Sequence[Any]) -> Any:
-        return self._link.run(partial(self._execute_many, sql, rows))
+        return self.link.send(sql, partial(self._execute_many, sql, rows))
 
     def _execute(self, sql: str, parameters: Any) -> Any:
         sql, parameters = expand(sql, parameters)
-        return self._cursor.execute(self._link.convert_timestamps(sql) if MARK in sql else sql, parameters)
+        return self._cursor.execute(self.link.convert_timestamps(sql) if MARK in sql else sql, parameters)
 
     def _execute_many(self, sql: str, rows: Sequence[Any]) -> Any:
         # The drivers cannot fill in parameters after ON DUPLICATE KEY UPDATE when they make one INSERT of all rows.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping
-from contextlib import asynccontextmanager, contextmanager
 from copy import deepcopy
 from functools import cached_property, partial
 from types import MappingProxyType
@@ -15,14 +14,15 @@ from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
 from receiver.core.handler.sessions.autoflush import autoflush, has_changes
+from receiver.core.handler.sessions.joining import JoinBlock
 from receiver.core.handler.sql.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.core.orm.after_commit import CommitListeners, WaitingCommit
 from receiver.core.records import locks
 from receiver.exactly_once.engine import TaskConnection, TaskSession
-from receiver.exactly_once.joining import Join
+from receiver.exactly_once.joining import JoinedTask
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+    from collections.abc import Callable, Coroutine
 
     from sqlalchemy import Executable
 
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _NO_PARAMETERS: Final[Mapping[str, Any]] = MappingProxyType({})
-_NEEDS_BLOCKING: Final = "a plain function joins a sessionmaker, a scoped_session, or a function that returns a Session"
-_NEEDS_ASYNC: Final = "an async function joins an async_sessionmaker, or a function that returns an AsyncSession"
 _FLUSH_FIRST: Final = "execute_later() cannot wait for a session's flush: await the flush first, or use execute()"
 _NOT_AWAITED: Final = "a method of `tx` was called without await"
 
@@ -45,8 +43,8 @@ class TaskTransaction:
         self._link = link
         self._joined_listeners = CommitListeners(on_commit, link.fail_with)
         self._own_listeners = CommitListeners(on_commit, link.fail_with)
-        self._join = Join(link, self._joined_listeners)
         self.connection = TaskConnection(link)
+        self._call = JoinedTask(link, self.connection.engine, self._joined_listeners)
 
     @cached_property
     def session(self) -> Session:
@@ -61,7 +59,7 @@ class TaskTransaction:
     ) -> None:
         """Run the statement at once, because a task has no batch that could share its round trip."""
         autoflush(self._sessions)
-        self._link.queued.append(self._as_queued(statement, parameters, must_match=must_match))
+        self._link.queue(self._as_queued(statement, parameters, must_match=must_match))
         self._link.send_queued()
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
@@ -71,12 +69,8 @@ class TaskTransaction:
     def lock(self, name: str, *more: str) -> None:
         self.connection.exec_driver_sql(locks.lock_rows(locks.rows_of(name, *more)))
 
-    @contextmanager
-    def join(self, factory: Callable[[], Session], *, defer_listeners: bool = True) -> Iterator[Session]:
-        if not isinstance(session := factory(), Session):
-            self._link.refuse(_NEEDS_BLOCKING)
-        with self._join.applied(), self._join.block(session, defer_listeners=defer_listeners):
-            yield session
+    def join(self, factory: Callable[[], T], *, defer_listeners: bool = True) -> JoinBlock[T]:
+        return JoinBlock(self._call, factory, defer_listeners=defer_listeners)
 
     def _finish(self) -> None:
         """Write what the function has left, when it has returned."""
@@ -97,7 +91,8 @@ class TaskTransaction:
 
     @property
     def _sessions(self) -> list[Session]:
-        return [*([self.session] if "session" in vars(self) else []), *self._join.connections]
+        own = [self.session] if "session" in vars(self) else []
+        return own + [session for join in self._call.joins for session in join.sessions]
 
 
 # ruff: noqa: SLF001 - the two classes hide these members from users, but not from each other
@@ -127,7 +122,7 @@ class AsyncTaskTransaction:
         if any(map(has_changes, self._blocking._sessions)):
             self._link.refuse(_FLUSH_FIRST)
         copied = dict(parameters) if isinstance(parameters, Mapping) else list(parameters)
-        self._link.queued.append(self._blocking._as_queued(statement, deepcopy(copied), must_match=must_match))
+        self._link.queue(self._blocking._as_queued(statement, deepcopy(copied), must_match=must_match))
 
     def fetch(
         self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS
@@ -137,21 +132,8 @@ class AsyncTaskTransaction:
     def lock(self, name: str, *more: str) -> Coroutine[Any, Any, None]:
         return self._spawn(partial(self._blocking.lock, name, *more))
 
-    @asynccontextmanager
-    async def join(
-        self, factory: Callable[[], AsyncSession], *, defer_listeners: bool = True
-    ) -> AsyncIterator[AsyncSession]:
-        if not isinstance(session := factory(), AsyncSession):
-            self._link.refuse(_NEEDS_ASYNC)
-        block = self._blocking._join.block(session.sync_session, defer_listeners=defer_listeners)
-        with self._blocking._join.applied():
-            await greenlet_spawn(block.__enter__)
-            try:
-                yield session
-            except BaseException as error:
-                await greenlet_spawn(block.__exit__, type(error), error, error.__traceback__)
-                raise
-            await greenlet_spawn(block.__exit__, None, None, None)
+    def join(self, factory: Callable[[], T], *, defer_listeners: bool = True) -> JoinBlock[T]:
+        return self._blocking.join(factory, defer_listeners=defer_listeners)
 
     def _spawn(self, function: Callable[[], T]) -> Coroutine[Any, Any, T]:
         self._unstarted = [*filter(_is_unstarted, self._unstarted), coroutine := greenlet_spawn(function)]

@@ -1,5 +1,8 @@
 """Makes the application's SQLAlchemy sessions use the connection of `once` while its function runs.
 
+The connection takes the place of an engine after a session has chosen that engine. So `get_bind` can be anything, and
+a scoped session stays bound when `remove()` or another app context of Flask replaces it.
+
 A session that uses this connection is called covered. Importing this module registers the listeners at its end for all
 sessions. They do nothing outside of `once`.
 """
@@ -8,9 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from weakref import WeakSet
 
 from sqlalchemy import Connection, Engine, event
@@ -19,7 +23,7 @@ from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_se
 
 from orbit.runtime.variables import VARIABLES
 from receiver.core.orm.after_commit import CommitListeners
-from receiver.core.orm.binding import Connect, SessionBinding, active_binding
+from receiver.core.orm.binding import SessionBinding, active_binding
 from receiver.core.orm.watch import checking_statements, is_for_database, server_and_database, work_of
 from receiver.core.orm.writes import is_write
 from receiver.receipts.commits import warn_about_commit
@@ -27,6 +31,9 @@ from receiver.receipts.runs import logged_error
 
 if TYPE_CHECKING:
     from receiver.receipts.guarded import CommitGuard
+
+Connect: TypeAlias = Callable[[Engine | Connection, Any], Connection]
+"""SQLAlchemy's own way to begin on an engine or a connection, with the given execution options."""
 
 _DESTINATION: Final = "receiver.receipts.binding"
 _OUTSIDE_WRITE: Final = (
@@ -133,10 +140,12 @@ class Binding(SessionBinding):
             self._added.add(state)
 
     def take_over(self, transaction: SessionTransaction) -> None:
+        """Choose the further connections of a transaction, for which SQLAlchemy has no event."""
         if transaction.parent is None:  # the others get their connections from it
-            super().take_over(transaction)
+            default_connect = partial(SessionTransaction._connection_for_bind, transaction)  # noqa: SLF001
+            vars(transaction)["_connection_for_bind"] = partial(self._connect, transaction, default_connect)
 
-    def connect(
+    def _connect(
         self, transaction: SessionTransaction, default_connect: Connect, bind: Engine | Connection, options: Any
     ) -> Connection:
         """Return the connection that a session's transaction uses for an engine.
@@ -147,6 +156,8 @@ class Binding(SessionBinding):
         - One that begins while another is open is an *inner* session. SQLAlchemy gives it a savepoint of its own
           ("create_savepoint"), which its commit releases and its rollback returns to. The guard's does not move.
         """
+        if not self.is_active:
+            return default_connect(bind, options)
         session, connection = transaction.session, self.guard.connection
         is_covered = self.covers(session)
         uses_our_connection = bind is connection or (is_covered and bind is self._engine)
@@ -222,6 +233,12 @@ def _thread_and_task() -> tuple[int, object]:
         return threading.get_ident(), asyncio.current_task()
     except RuntimeError:  # the thread has no event loop
         return threading.get_ident(), None
+
+
+@event.listens_for(Session, "after_transaction_create")
+def _on_begin(_session: Session, transaction: SessionTransaction) -> None:
+    if binding := current_binding():
+        binding.take_over(transaction)
 
 
 @event.listens_for(Session, "after_transaction_end")

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import cached_property, partial
@@ -34,6 +34,7 @@ from receiver.core.handler.sessions.after_commit import wait_for_outcome
 from receiver.core.handler.sessions.autoflush import Autoflush
 from receiver.core.handler.sessions.engine import create_connection, create_engine, create_session
 from receiver.core.handler.sessions.joined_dbapi import Peers
+from receiver.core.handler.sessions.joined_handler import JoinedToHandler
 from receiver.core.handler.sessions.joining import Join, JoinBlock
 from receiver.core.handler.sql.dbapi import GuardedConnection
 from receiver.core.handler.sql.guard import NotAllowed
@@ -90,7 +91,7 @@ class CallScope:
     def __init__(
         self, engine: AsyncEngine, pipeline: Pipeline, recorder: CallRecorder, owner: Owner, mistakes: Mistakes
     ) -> None:
-        self.engine = engine
+        self.engine, self.sync_engine = engine, engine.sync_engine
         self._owner = owner
         self.event = owner.events[0]
         self.dbapi = GuardedConnection(pipeline, recorder)
@@ -146,7 +147,15 @@ class CallScope:
         return listeners
 
     def join(self, factory: Callable[[], T], *, defer_listeners: bool) -> JoinBlock[T]:
+        self.dbapi.leave_batch()
         return JoinBlock(self, factory, defer_listeners=defer_listeners)
+
+    def open_joined(self, isolation_level: str) -> JoinedToHandler:
+        return JoinedToHandler(self.dbapi, self.peers, isolation_level, self.new_queued)
+
+    def before_closing(self, sessions: Sequence[Session], *, has_raised: bool) -> None:
+        if has_raised:
+            self.excuse_sessions(*sessions)
 
     def new_queued(self, *, must_match: bool = False) -> Queued:
         return Queued(self._owner, must_match=must_match)

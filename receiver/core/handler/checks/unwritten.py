@@ -17,7 +17,7 @@ The `after_commit` listeners of any session on that connection wait for the real
 from __future__ import annotations
 
 import sys
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from contextvars import ContextVar
 from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -27,7 +27,6 @@ from sqlalchemy.orm import Session
 from sqlalchemy.orm.attributes import instance_state
 from sqlalchemy.util import greenlet_spawn
 
-from orbit.mysql.connection.session import SERVER_ID
 from receiver.core.handler.checks.background_work import active_call
 from receiver.core.handler.checks.factories import find_missing_rule
 from receiver.core.handler.checks.watch import find_user_line
@@ -37,6 +36,7 @@ from receiver.core.handler.sessions.engine import is_handler_connection, is_hand
 from receiver.core.handler.sql.dbapi import own_queries
 from receiver.core.handler.sql.guard import NotAllowed
 from receiver.core.orm.closing import CloseObserver, observe_closing
+from receiver.core.orm.watch import server_and_database
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -181,7 +181,8 @@ class OwnSessions:
         tables: Sequence[Any] = mapper.tables
         try:
             with own_queries(), self._connect(session, bind) as connection:
-                server, database = connection.exec_driver_sql(f"SELECT {SERVER_ID}, DATABASE()").one()
+                with closing(connection.connection.cursor()) as cursor:
+                    server, database = server_and_database(cursor)
                 databases = {connection.schema_for_object(table) or database for table in tables}
         except Exception:  # noqa: BLE001 - the server cannot be reached, or is not MySQL
             return False

@@ -3,17 +3,32 @@
 from __future__ import annotations
 
 from contextvars import copy_context
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
 
 from receiver.core.handler.sessions.joined_dbapi import EnclosingSavepoints
 
 if TYPE_CHECKING:
-    from receiver.core.handler.sessions.joined_call import JoinedCall
+    from collections.abc import Callable
+
+    from receiver.core.handler.sql.dbapi import GuardedConnection
+    from receiver.core.handler.threads import HandlerThread
     from receiver.core.inbox.calls.run import TransactionOutcome
     from receiver.core.orm.after_commit import WaitingCommit
 
 
-def wait_for_outcome(call: JoinedCall, commit: WaitingCommit) -> None:
+class _Call(Protocol):
+    """A `CallScope`. Naming that type here would be an import cycle."""
+
+    dbapi: GuardedConnection
+    thread: HandlerThread
+    succeeded: bool
+    outcome_callbacks: list[tuple[Callable[[TransactionOutcome], object], bool]]
+
+    @property
+    def joins(self) -> list[Any]: ...
+
+
+def wait_for_outcome(call: _Call, commit: WaitingCommit) -> None:
     """Call this where the session commits, because its listeners get that thread and context."""
     context, enclosing, joins = copy_context(), EnclosingSavepoints(), list(call.joins)
 

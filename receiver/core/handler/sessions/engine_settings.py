@@ -17,16 +17,16 @@ from receiver.core.orm.binds import connection_of
 if TYPE_CHECKING:
     from sqlalchemy import Engine, Pool
 
-    from orbit.mysql.connection.application import Application
-    from receiver.core.handler.sql.dbapi import GuardedConnection
+    from orbit.mysql.connection.application import Application, Server
+    from receiver.core.handler.sessions.joined_call import SharedConnection
 
 # Each driver and each version of SQLAlchemy chooses a collation of its own.
 _NAMES: Final = ", ".join(f"'{name}'" for name in TAKEN_OVER if name != "collation_connection")
 
-_agreeing: Final[WeakKeyDictionary[Pool, Application]] = WeakKeyDictionary()
+_agreeing: Final[WeakKeyDictionary[Pool, Application | Server]] = WeakKeyDictionary()
 
 
-def require_same_settings(engine: Engine, dbapi: GuardedConnection, *, may_have_changed: bool) -> None:
+def require_same_settings(engine: Engine, dbapi: SharedConnection, *, may_have_changed: bool) -> None:
     """Raise NotAllowed, or SQLAlchemy's errors. This blocks, or needs a greenlet."""
     if _agreeing.get(engine.pool) == dbapi.application and not may_have_changed:
         return
@@ -37,8 +37,8 @@ def require_same_settings(engine: Engine, dbapi: GuardedConnection, *, may_have_
     if lacking:
         names = " and ".join(sorted(name for name, _ in lacking))
         dbapi.refuse(
-            f"your engine's connections set {names}, but the handler has another value: add the same SET statement to"
-            " the receiver's DSN as its init_command, URL-encoded, so that a + becomes %2B"
+            f"your engine's connections set {names}, but the shared one has another value: add the same SET statement"
+            " to the receiver's DSN as its init_command, URL-encoded, so that a + becomes %2B"
         )
     _agreeing[engine.pool] = dbapi.application
 

@@ -1,36 +1,68 @@
-"""What `transaction.join` needs of a `CallScope`. Naming that type there would be an import cycle."""
+"""What `join` needs of a call, be it a handler's or that of an `exactly_once` task."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Sequence
 
-    from sqlalchemy.ext.asyncio import AsyncEngine
+    from sqlalchemy import Engine
+    from sqlalchemy.orm import Session
 
-    from receiver.core.handler.sql.dbapi import GuardedConnection
-    from receiver.core.handler.sql.queued import Queued
-    from receiver.core.handler.threads import HandlerThread
-    from receiver.core.inbox.calls.run import TransactionOutcome
+    from orbit.mysql.connection.application import Application, Server
+    from receiver.core.handler.sql.guard import NotAllowed, StatementGuard
     from receiver.core.orm.after_commit import CommitListeners
 
 
+class SharedConnection(Protocol):
+    """The DB-API connection of the call's transaction. See `GuardedConnection` for its members."""
+
+    guard: StatementGuard
+    ended: bool
+
+    @property
+    def application(self) -> Application | Server: ...
+
+    @property
+    def failure(self) -> BaseException | None: ...
+
+    @property
+    def on_loop(self) -> bool: ...
+
+    @property
+    def is_oceanbase(self) -> bool: ...
+
+    def cursor(self) -> Any: ...
+
+    def character_set_name(self) -> str: ...
+
+    def invalidate(self, e: BaseException | None = None, soft: bool = False) -> None: ...
+
+    def fail_with(self, reason: str) -> NotAllowed: ...
+
+    def refuse(self, reason: str) -> NoReturn: ...
+
+    def refuse_late_use(self) -> NoReturn: ...
+
+
 class JoinedCall(Protocol):
-    dbapi: GuardedConnection
-    engine: AsyncEngine
-    thread: HandlerThread
-    succeeded: bool
-    outcome_callbacks: list[tuple[Callable[[TransactionOutcome], object], bool]]
-    excuse_sessions: Callable[..., None]
+    @property
+    def dbapi(self) -> SharedConnection: ...
 
     @property
-    def joins(self) -> list[Any]: ...
+    def sync_engine(self) -> Engine:
+        """The engine whose dialect fits `dbapi`."""
 
     @property
-    def peers(self) -> Any: ...
+    def joins(self) -> list[Any]:
+        """The open blocks."""
 
     @property
     def commit_listeners(self) -> CommitListeners: ...
 
-    def new_queued(self) -> Queued: ...
+    def open_joined(self, isolation_level: str) -> Any:
+        """Return a new `JoinedConnection`."""
+
+    def before_closing(self, sessions: Sequence[Session], *, has_raised: bool) -> None:
+        """See the sessions that the end of a block is about to close."""

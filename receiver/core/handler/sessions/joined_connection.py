@@ -12,7 +12,6 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.sql.expression import ReleaseSavepointClause, RollbackToSavepointClause, SavepointClause
 
 from receiver.core.handler.sessions.engine import with_options_of
-from receiver.core.handler.sql.errors import on_error
 
 if TYPE_CHECKING:
     from sqlalchemy import Dialect
@@ -20,8 +19,8 @@ if TYPE_CHECKING:
 
     from receiver.core.handler.sessions.joined_dbapi import JoinedConnection
 
-_dialects: Final[WeakKeyDictionary[Dialect, tuple[Engine, Dialect]]] = WeakKeyDictionary()
-"""For a dialect of the application, the handlers' engine, and the copy of its dialect that stands in."""
+_dialects: Final[WeakKeyDictionary[Dialect, WeakKeyDictionary[Engine, Dialect]]] = WeakKeyDictionary()
+"""For a dialect of the application and an engine of ours, the copy of our dialect that stands in."""
 
 
 class LentConnection(Connection):
@@ -53,13 +52,13 @@ def is_builtin(listener: object) -> bool:
 
 
 def _stand_in_for(engine: Engine, ours: Engine) -> Dialect:
-    made_from, dialect = _dialects.get(engine.dialect, (None, None))
-    if dialect is None or made_from is not ours:
+    stand_ins = _dialects.setdefault(engine.dialect, WeakKeyDictionary())
+    if ours not in stand_ins:
         copy: Any = with_options_of(engine, ours).dialect
         copy.dispatch, copy._has_events = engine.dialect.dispatch, True  # noqa: SLF001 - for its listeners
         copy.set_connection_execution_options = _take_options
-        _dialects[engine.dialect] = ours, copy
-    return _dialects[engine.dialect][1]
+        stand_ins[ours] = copy
+    return stand_ins[ours]
 
 
 def _take_options(connection: LentConnection, options: Any) -> None:
@@ -70,4 +69,4 @@ def _take_options(connection: LentConnection, options: Any) -> None:
 @event.listens_for(Engine, "handle_error")
 def _on_error(context: ExceptionContext) -> None:
     if isinstance(context.connection, LentConnection):
-        on_error(context)
+        context.connection.joined.on_error(context)

@@ -1,7 +1,7 @@
 """The DB-API connection of a joined session. For that session, it behaves like a connection of its own.
 
 Its statements go to the call's connection, after a savepoint that stands for BEGIN. `rollback` returns to that
-savepoint, and `commit` gives it up. Both are queued, and so cost no round trip.
+savepoint, and `commit` gives it up.
 
 All share one transaction, in which nothing can hide one's uncommitted rows from another. So while one has such rows,
 the others are refused. And a savepoint cannot undo them without what `transaction` has written since, so that rollback
@@ -11,40 +11,39 @@ fails the event. To spare a session which has only read, its savepoint moves alo
 from __future__ import annotations
 
 import re
+from abc import ABC, abstractmethod
 from contextlib import contextmanager
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from sqlalchemy.pool import PoolProxiedConnection
 
-from receiver.core.handler.sql.cursor import Cursor, class_like
 from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS, is_own_query
-from receiver.core.handler.sql.guard import NotAllowed, Savepoint, Unsupported
-from receiver.core.handler.sql.pipeline import Outgoing
+from receiver.core.handler.sql.guard import Savepoint, Unsupported
 from receiver.core.orm.writes import first_word, is_write
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from orbit.mysql.connection.driver import Result
-    from receiver.core.handler.sessions.joined_call import JoinedCall
-    from receiver.core.handler.sql.queued import Queued
+    from sqlalchemy.engine import ExceptionContext
+
+    from receiver.core.handler.sessions.joined_call import SharedConnection
 
 _UNDOES_OTHERS: Final = (
     "the rollback of a joined session would also undo what was written beside it: commit or roll back the session"
-    " before you write through `transaction`, or submit a task"
+    " before you write through `transaction` or `tx`, or submit a task"
 )
 
 _SEES_OTHERS: Final = (
-    "another session or connection has uncommitted rows, which this one would see inside the handler's transaction:"
+    "another session or connection has uncommitted rows, which this one would see inside the shared transaction:"
     " let this code use that session or its connection(), or commit it first"
 )
 _SHARES_VARIABLES: Final = (
-    "your code uses @variables, which two open connections would share inside the handler's transaction: let the"
+    "your code uses @variables, which two open connections would share inside the shared transaction: let the"
     " second place use the first one's session or its connection(), or commit that session first"
 )
 _NOT_SERIALIZABLE: Final = (
-    "a handler's transaction is READ COMMITTED, and cannot become SERIALIZABLE: lock what you read with FOR UPDATE"
+    "the shared transaction has begun, and cannot become SERIALIZABLE: lock what you read with FOR UPDATE"
 )
 _USER_VARIABLE: Final = re.compile(r"(?<!@)@(?!@)")
 
@@ -85,15 +84,17 @@ class _Mark(NamedTuple):
     had_changed_rows: bool
 
 
-class JoinedConnection(PoolProxiedConnection):
-    """It also stands for its record in the pool. `on_close` is called once, and can still send statements."""
+class JoinedConnection(PoolProxiedConnection, ABC):
+    """It also stands for its record in the pool. `on_close` is called once, and can still send statements.
 
-    def __init__(self, call: JoinedCall, isolation_level: str) -> None:
-        self._call, self._dbapi, self._peers = call, call.dbapi, call.peers
+    A subclass has the cursor, whose statements it sends inside of `sending`.
+    """
+
+    def __init__(self, dbapi: SharedConnection, peers: Peers, isolation_level: str) -> None:
+        self._dbapi, self._peers = dbapi, peers
         self.set_isolation_level(isolation_level)
         self.on_close: Callable[[], object] = lambda: None
         self.is_in_pool_listener = self.has_left_settings_out = False
-        self.application, self.guard, self.escape = call.dbapi.application, call.dbapi.guard, call.dbapi.escape
         self.dbapi_connection = self.driver_connection = self
         self._info: dict[Any, Any] = {}
         self._name = f"joined_{next(_numbers)}"
@@ -132,26 +133,13 @@ class JoinedConnection(PoolProxiedConnection):
         return False
 
     def ping(self, *_: object, **__: object) -> None:
-        """Do nothing, because the receiver repeats the call if its connection is lost."""
+        """Do nothing, because the call is repeated if its connection is lost."""
 
     def character_set_name(self) -> str:
         return self._dbapi.character_set_name()
 
-    def cursor(self, cursor: Any = None, *_: Any, cursorclass: Any = None, **__: Any) -> Any:
-        return class_like(cursor or cursorclass, Cursor)(self)
-
-    def send(self, statements: Sequence[Outgoing]) -> list[Result]:
-        if self.is_in_pool_listener:
-            statements = list(map(self._without_settings, statements))
-        with self._sending(statements) as writes:
-            results = self._dbapi.send(statements)
-            self._has_changed_rows |= writes and any(result.affected_rows for result in results)
-        return results
-
-    def send_later(self, statements: Sequence[Outgoing], queued: Queued) -> None:
-        with self._sending(statements) as writes:
-            self._dbapi.send_later(statements, queued)
-            self._has_changed_rows |= writes
+    def on_error(self, context: ExceptionContext) -> None:
+        """See an error of a statement that SQLAlchemy is about to raise."""
 
     def set_savepoint(self, name: str) -> None:
         """Do the work of `begin_nested()`."""
@@ -218,7 +206,7 @@ class JoinedConnection(PoolProxiedConnection):
 
     def _set_savepoint(self, name: str) -> None:
         with self._inside_own_savepoints():
-            self._queue(f"SAVEPOINT {name}")
+            self._send_about_savepoint(f"SAVEPOINT {name}")
             savepoint = OPEN_SAVEPOINTS.get()[-1]
         savepoint.unflushed = None  # what `transaction.session` has yet to write is not this session's to undo
         self._marks[name] = _Mark(savepoint, self._has_changed_rows)
@@ -233,42 +221,42 @@ class JoinedConnection(PoolProxiedConnection):
             return
         if mark.savepoint.has_outside_write:
             if self._has_changed_rows:
-                self._dbapi.fail(NotAllowed(_UNDOES_OTHERS))
+                self._dbapi.fail_with(_UNDOES_OTHERS)
             return
-        self._queue(f"ROLLBACK TO {name}")
+        self._send_about_savepoint(f"ROLLBACK TO {name}")
         self._peers.last_sender = self
         self._has_changed_rows = mark.had_changed_rows
 
     def _uses_variable(self, sql: str) -> bool:
-        return "@" in sql and _USER_VARIABLE.search(self.guard.mask(sql)) is not None
+        return "@" in sql and _USER_VARIABLE.search(self._dbapi.guard.mask(sql)) is not None
 
-    def _without_settings(self, statement: Outgoing) -> Outgoing:
-        """Leave a SET of session variables out. `engine_settings` checks that the handler has their values already."""
-        if first_word(statement.sql) != "SET" or self._uses_variable(statement.sql):
-            return statement
-        self.has_left_settings_out = True
-        return Outgoing("DO 0")
+    def leaves_out(self, sql: str) -> bool:
+        """Whether it is a pool listener's SET of session variables, whose values `engine_settings` compares instead."""
+        is_setting = self.is_in_pool_listener and first_word(sql) == "SET" and not self._uses_variable(sql)
+        self.has_left_settings_out |= is_setting
+        return is_setting
 
-    def _queue(self, sql: str) -> None:
-        try:
-            self._dbapi.send_later([Outgoing(sql)], self._call.new_queued())
-        except NotAllowed as refusal:
-            self._dbapi.fail(refusal)
-            raise
+    @abstractmethod
+    def _send_about_savepoint(self, sql: str) -> None:
+        """Show the statement to the guard now, and send it before the connection's next one."""
 
     @contextmanager
-    def _sending(self, statements: Sequence[Outgoing]) -> Iterator[bool]:
-        """Yield whether the statements write."""
+    def sending(self, statements: Sequence[str]) -> Iterator[Callable[[int], None]]:
+        """Yield a function that takes the number of affected rows."""
         self._begin()
-        self._peers.use_variables |= any(self._uses_variable(statement.sql) for statement in statements)
+        self._peers.use_variables |= any(map(self._uses_variable, statements))
         if self._peers.use_variables and len(self._peers.open) > 1 and not is_own_query():
             self._dbapi.refuse(_SHARES_VARIABLES)
-        writes = any(is_write(statement.sql) for statement in statements)
+        writes = any(map(is_write, statements))
+
+        def note_affected(rows: int) -> None:
+            self._has_changed_rows |= writes and rows > 0
+
         with self._inside_own_savepoints():
             try:
-                yield writes
+                yield note_affected
             except Exception:
-                self._has_changed_rows |= writes and len(statements) > 1  # those before the failed one have run
+                note_affected(len(statements) - 1)  # those before the failed one have run
                 raise
             finally:
                 if self._has_autocommit:

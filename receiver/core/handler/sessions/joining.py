@@ -1,4 +1,4 @@
-"""`transaction.join`: a block in which the application's own SQLAlchemy engines use the event's transaction.
+"""`join`: a block in which the application's own SQLAlchemy engines use the transaction of a handler or of `tx`.
 
 In it, an engine for the receiver's database hands out a `JoinedConnection`, to sessions and to any other code. A
 session keeps its class, its listeners and its other engines. No row is read until it runs a statement, so `lock` can
@@ -24,7 +24,7 @@ from receiver.core.handler.sessions.engine_settings import require_same_settings
 from receiver.core.handler.sessions.joined_connection import LentConnection
 from receiver.core.handler.sessions.joined_dbapi import JoinedConnection
 from receiver.core.handler.sql.dbapi import is_own_query, own_queries
-from receiver.core.handler.sql.guard import Advice, NotAllowed
+from receiver.core.handler.sql.guard import Advice
 from receiver.core.orm.binding import SessionBinding, active_binding
 from receiver.core.orm.binds import (
     ON_OTHER_SERVER,
@@ -48,11 +48,11 @@ _NO_FACTORY: Final = (
     "join() takes what makes your sessions: a sessionmaker, a scoped_session, an async form of these, or a function"
 )
 _NEEDS_THREAD: Final = (
-    "a blocking session cannot join on the event loop: make the handler a plain function, or pass an async_sessionmaker"
+    "a blocking session cannot join on the event loop: make your function a plain one, or pass an async_sessionmaker"
 )
 _NEEDS_ASYNC_WITH: Final = "an async session joins with `async with`, and a blocking one with `with`"
 _OTHER_DATABASE: Final = (
-    "the joined session's engine does not lead to the receiver's database, so its rows cannot commit with the event"
+    "the joined session's engine does not lead to the receiver's database, so its rows cannot commit with the others"
 )
 _POINT_AT_PRIMARY: Final = "give its URL an address that follows the primary, or name the new primary and restart"
 _OTHER_SERVER: Final = (
@@ -89,7 +89,7 @@ class Join(SessionBinding):
     def check_default_engine(self, session: Session) -> None:
         """Fail the event unless a factory's session leads to our database. Needs a greenlet for an async engine."""
         engine, dbapi = _default_engine(session), self.call.dbapi
-        if engine is None or engine.pool is self.call.engine.sync_engine.pool:  # as for `transaction.connection`
+        if engine is None or engine.pool is self.call.sync_engine.pool:  # as for `transaction.connection`
             return
         destination = known_destination(engine, dbapi.application)
         if destination is None or (destination.has_our_name and not self._is_our_database(destination)):
@@ -108,7 +108,7 @@ class Join(SessionBinding):
         dbapi = self.call.dbapi
         # Blocking code on the event loop could not wait for our connection.
         cannot_wait = dbapi.on_loop and not in_greenlet()
-        if cannot_wait or is_own_query() or engine.pool is self.call.engine.sync_engine.pool:
+        if cannot_wait or is_own_query() or engine.pool is self.call.sync_engine.pool:
             return None
         if not self._is_ours(engine):
             for session in self._from_factories:
@@ -119,8 +119,7 @@ class Join(SessionBinding):
             if destination.has_our_name:
                 dbapi.refuse(ON_OTHER_SERVER)
             return None
-        dbapi.leave_batch()
-        joined = JoinedConnection(self.call, destination.isolation_level)
+        joined: JoinedConnection = self.call.open_joined(destination.isolation_level)
         self._connections[joined] = None
         joined.on_close = partial(self._take_back, engine.pool, joined)
         if engine.pool not in self._used_pools:
@@ -153,7 +152,7 @@ class Join(SessionBinding):
     def _close_connections(self, *, has_raised: bool) -> None:
         for joined in list(self._connections):
             if joined.has_uncommitted_rows and not has_raised:
-                self.call.dbapi.fail(NotAllowed(_LEFT_OPEN))
+                self.call.dbapi.fail_with(_LEFT_OPEN)
             joined.close()
 
     def _add(self, session: Session) -> None:
@@ -170,7 +169,7 @@ class Join(SessionBinding):
 
     def _is_our_database(self, destination: Destination) -> bool:
         # Each server of an OceanBase cluster has its own id.
-        return destination.has_our_name and (destination.is_our_server or self.call.dbapi.transaction.is_oceanbase)
+        return destination.has_our_name and (destination.is_our_server or self.call.dbapi.is_oceanbase)
 
     def clear_registries(self) -> None:
         """Do what `remove()` does. Nobody else would, because the scope's thread, task or app context ends."""
@@ -230,7 +229,6 @@ class JoinBlock(Generic[S]):
         dbapi = self._call.dbapi
         if dbapi.ended:
             dbapi.refuse_late_use()
-        self._call.dbapi.leave_batch()
         factory: object = self._factory
         session = factory() if callable(factory) else None
         if not isinstance(session, Session | AsyncSession) or is_handler_session(_blocking(session)):
@@ -254,8 +252,7 @@ class JoinBlock(Generic[S]):
         return join
 
     def _end(self, *, has_raised: bool) -> None:
-        if has_raised:
-            self._call.excuse_sessions(*self._sessions())
+        self._call.before_closing(self._sessions(), has_raised=has_raised)
         self._close(has_raised=has_raised)
 
 
@@ -268,7 +265,7 @@ def _hook_into_engines() -> None:
     def connect_or_join(self: Engine) -> Connection:
         if not isinstance(join := active_binding(), Join) or (joined := join.lend(self)) is None:
             return connect(self)
-        return LentConnection(self, join.call.engine.sync_engine, joined)
+        return LentConnection(self, join.call.sync_engine, joined)
 
     @wraps(raw_connection)
     def raw_connection_or_join(self: Engine) -> Any:

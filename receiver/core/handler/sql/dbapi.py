@@ -119,6 +119,10 @@ class GuardedConnection(PoolProxiedConnection):
         # Under gevent, the id of a thread would differ in each greenlet of SQLAlchemy.
         return asyncio._get_running_loop() is self.loop  # noqa: SLF001 - exported for other event loops
 
+    @property
+    def is_oceanbase(self) -> bool:
+        return self.transaction.is_oceanbase
+
     def character_set_name(self) -> str:
         return "utf8mb4"
 
@@ -162,7 +166,7 @@ class GuardedConnection(PoolProxiedConnection):
                 sent = self._send_from_thread(statements)
             if sent is not None:
                 results, savepoints = sent
-                _enter(savepoints)
+                enter_savepoints(savepoints)
                 return results
         # The call had ended, either before this statement or while it was waiting for its turn.
         return self.refuse_late_use()
@@ -194,7 +198,7 @@ class GuardedConnection(PoolProxiedConnection):
         """Queue statements, from any thread and without waiting. Raises NotAllowed."""
         with self._order_lock:
             if not self.ended:
-                _enter(self._check(statements))
+                enter_savepoints(self._check(statements))
                 self._pipeline.enqueue(statements, queued)
                 return
         self.refuse_late_use()
@@ -321,7 +325,7 @@ class GuardedConnection(PoolProxiedConnection):
             await self._pipeline.flush(*statements)
 
 
-def _enter(savepoints: list[Savepoint]) -> None:
+def enter_savepoints(savepoints: list[Savepoint]) -> None:
     if savepoints:
         still_open = [outer for outer in OPEN_SAVEPOINTS.get() if not outer.released]
         OPEN_SAVEPOINTS.set((*still_open, *savepoints))

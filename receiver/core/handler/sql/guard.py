@@ -134,8 +134,7 @@ class StatementGuard:
         if keyword in _ALLOWED or (keyword == "SET" and _sets_user_variables(code)):
             self._track_session_state(sql, code)
             if self._savepoints and is_write(code):
-                for open_savepoint in self._savepoints.values():
-                    open_savepoint.has_outside_write |= open_savepoint not in inside
+                self.note_write(inside)
             return None
         if savepoint := _SAVEPOINT.fullmatch(code):
             return self._track_savepoint(savepoint)
@@ -147,6 +146,18 @@ class StatementGuard:
         if keyword in _REFUSAL_REASONS:
             raise NotAllowed(f"{keyword} is refused, because {_REFUSAL_REASONS[keyword]}")
         raise NotAllowed(f"a statement must be a query, {', '.join(_DML)}, or about a savepoint")
+
+    def follow(self, sql: str, inside: Collection[Savepoint]) -> Savepoint | None:
+        """Like `check` for a statement that the application sends on its own connection. Only savepoints matter."""
+        if savepoint := _SAVEPOINT.fullmatch(sql.strip().upper()):
+            return self._track_savepoint(savepoint)
+        if self._savepoints and is_write(sql):
+            self.note_write(inside)
+        return None
+
+    def note_write(self, inside: Collection[Savepoint]) -> None:
+        for savepoint in list(self._savepoints.values()):
+            savepoint.has_outside_write |= savepoint not in inside
 
     def without_terminator(self, sql: str) -> str:
         """Cut a checked statement at its closing semicolon. MySQL would take a comment after it for a second one."""

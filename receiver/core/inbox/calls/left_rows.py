@@ -25,8 +25,8 @@ CAUSE_PATTERN: Final = f"%{_EXCEPTION} at %"
 
 def rows_left(event: Event, line: str) -> HandlerFailed:
     reason = (
-        f"{NO_ROLLBACK_ADVICE}. This result's rows have stayed there: undo them, and store it with"
-        " `receiver quarantine retry DELIVERY_ID`"
+        f"{NO_ROLLBACK_ADVICE}. Undo the rows that this result has left there, perhaps in several calls, and store it"
+        " with `receiver quarantine retry DELIVERY_ID`"
     )
     return HandlerFailed(event.event_id, _EXCEPTION, line, None, reason)
 

@@ -270,11 +270,71 @@ async def test_another_connection_cannot_miss_a_joined_sessions_rows(shop, sessi
         with tx.join(sessions) as session:
             session.add(Note(said="committed"))
             session.commit()
-            with session.get_bind().connect() as connection:
-                connection.execute(text("SELECT * FROM notes"))
+        with session.get_bind().connect() as connection:
+            connection.execute(text("SELECT * FROM notes"))
 
     with pytest.raises(NotAllowed, match="cannot see"):
         await run(shop, function)
+
+
+async def test_a_joined_engine_keeps_its_listeners(shop, sessions):
+    engine = sessions.kw["bind"]
+
+    @event.listens_for(engine, "checkout")
+    def set_actor(connection, *_):
+        connection.cursor().execute("SET @actor = 'actor 7'")
+
+    @event.listens_for(engine, "commit")
+    def audit(connection):
+        connection.exec_driver_sql("INSERT INTO notes (task_key, said) VALUES ('', 'audit')")
+
+    def function(tx):
+        with tx.join(sessions), engine.begin() as connection:
+            connection.exec_driver_sql("INSERT INTO notes (task_key, said) VALUES ('', @actor)")
+
+    await run(shop, function)
+    await run(shop, lambda tx: tx.execute("INSERT INTO notes (task_key, said) VALUES ('', IFNULL(@actor, 'nobody'))"))
+    assert await said(shop) == ["actor 7", "audit", "nobody"]
+
+
+async def test_an_engine_with_other_settings_cannot_join(shop):
+    engine = create_engine(engine_of(shop.run_dsn).url, connect_args={"init_command": "SET time_zone = '+02:00'"})
+
+    def function(tx):
+        with tx.join(sessionmaker(engine)) as session:
+            session.execute(text("SELECT NOW()"))
+
+    with pytest.raises(NotAllowed, match="time_zone"):
+        await run(shop, function)
+    engine.dispose()
+
+
+async def test_a_joined_rollback_cannot_drop_a_queued_write(shop):
+    engine = create_async_engine(engine_of(shop.run_dsn).url.set(drivername="mysql+aiomysql"), poolclass=NullPool)
+
+    async def function(tx):
+        async with tx.join(async_sessionmaker(engine)) as session:
+            await session.execute(text(NOTE), {"said": "joined"})
+            tx.execute_later(NOTE, {"said": "queued"})
+            await session.rollback()
+
+    with pytest.raises(NotAllowed, match="would also undo"):
+        await run(shop, function)
+    assert await said(shop) == []
+
+
+async def test_a_commit_in_a_savepoint_that_is_rolled_back_is_not_announced(shop, sessions):
+    heard = []
+    event.listen(sessions, "after_commit", lambda _: heard.append("mail"))
+
+    def function(tx):
+        with suppress(KeyError), tx.session.begin_nested(), tx.join(sessions) as session:
+            session.add(Note(said="undone"))
+            session.commit()
+            raise KeyError
+
+    await run(shop, function)
+    assert (heard, await said(shop)) == ([], [])
 
 
 def write_outside(_tx, sessions):
@@ -307,6 +367,10 @@ def undo_the_rows_of_others(tx, sessions):
         session.rollback()
 
 
+def commit_by_ddl(tx, _sessions):
+    tx.execute("CREATE TABLE others (id INT)")
+
+
 def join_another_database(tx, _sessions):
     with tx.join(sessionmaker(create_engine("sqlite://", poolclass=NullPool))):
         pass
@@ -321,6 +385,7 @@ def join_another_database(tx, _sessions):
         roll_back,
         forget_to_commit,
         undo_the_rows_of_others,
+        commit_by_ddl,
         join_another_database,
     ],
 )
