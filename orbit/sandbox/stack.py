@@ -128,7 +128,7 @@ def _create_databases(server: MySQLServer) -> dict[str, str]:
     """Create both databases, and return the DSNs of their three accounts."""
     platform, receiver = server.create_database("platform"), server.create_database("receiver")
     # For an application, its migrations, and loading its dump.
-    own_tables = ("DELETE", "ALTER", "INDEX", "DROP", "REFERENCES", "LOCK TABLES")
+    own_tables = ("DELETE", "ALTER", "INDEX", "DROP", "REFERENCES", "LOCK TABLES", "TRIGGER")
     privileges = (*RECEIVER_INIT_PRIVILEGES, *RECEIVER_RUN_PRIVILEGES, *own_tables)
     return {
         "platform": server.create_account(platform, PLATFORM_PRIVILEGES).render(),

@@ -56,6 +56,7 @@ class _TimeAsTyped(click.ParamType):  # type: ignore[type-arg]  # - click 8.1 ta
     help="With --idempotent: only results stored from this time on (UTC without an offset), or this age: 12h.",
 )
 @single_option("--until", type=_TimeAsTyped(), help="With --idempotent: only results stored before this time or age.")
+@click.option("--yes", is_flag=True, help="With --rebuild: delete the rows without asking.")
 @click.option("--dry-run", is_flag=True, help="Check and count, but change nothing and do not call the function.")
 @click.option("--abandon", is_flag=True, help="Give up an unfinished rebuild, whose tables then stay incomplete.")
 @log_level_option
@@ -65,10 +66,10 @@ def reprocess() -> None:
     Your handler has had these results before, so choose one of two ways that double nothing.
 
     --rebuild empties tables and fills them again, while the receivers pause. The function may only write these tables,
-    and submit no task. It is refused if results were pruned. The account needs DELETE on the tables.
+    and submit no task. It is refused if results were pruned. It asks before it deletes rows.
 
     --idempotent corrects rows in place, while the receivers keep running. The function must set values rather than add
-    to them.
+    to them, and give a key to each task that it submits.
 
     The function takes effect once for each event and run. After an interruption or a failure, the same command resumes.
 

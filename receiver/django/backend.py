@@ -208,7 +208,9 @@ def _make_key(path: str) -> str:
     try:
         return generate_key(path)
     except NotDerivable as error:
-        raise NotDerivable(f"{error}, which takes an @app.task, or enqueue in a function without batch=True") from None
+        raise NotDerivable(
+            f"{error}, which takes an @app.task. Only a receiver's function without batch=True can enqueue"
+        ) from None
 
 
 def _to_orbit_priority(priority: int) -> int:

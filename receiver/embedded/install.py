@@ -16,7 +16,8 @@ from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.core.records.access import RowReader, sql
-from receiver.core.records.catalog import read_account, read_visible_tables
+from receiver.core.records.catalog import read_visible_tables
+from receiver.core.records.grants import read_account
 from receiver.core.records.outbox.rows import ANY_FOR_OTHER_QUEUE
 from receiver.core.records.schema import receiver_state
 from receiver.core.records.state import (

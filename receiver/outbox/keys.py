@@ -38,6 +38,11 @@ def generate_key(name: str) -> str:
     # The origin `has_ended` for code that has outlived the call of its result function.
     if (origin := ORIGIN.get()) is None or origin.has_ended:
         return random_key()
+    if origin.reader is None:
+        raise NotDerivable(
+            f"{name}: your handler has had this result, so a task without a key would run a second time; leave it"
+            " out, or give it a key that follows from its event"
+        )
     if origin.event_id is None:
         # The function handles a batch of events, so it is unknown from which of them this task follows.
         raise NotDerivable(

@@ -17,13 +17,13 @@ from msgspec import UNSET
 from orbit.error_numbers import CANNOT_CONNECT_TO_HOST, CANNOT_CONNECT_TO_SOCKET, COLUMN_DENIED, TABLE_DENIED
 from orbit.mysql.errors import DatabaseError, Kind
 from orbit.mysql.lane import Lane
-from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
 from receiver import features
 from receiver.core.command.check import Check, CheckState
 from receiver.core.command.collations import check_collations
 from receiver.core.config.tls import describe_weak_tls
 from receiver.core.fatal_errors import expected_errors, explain_error
+from receiver.core.records.grants import read_account
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.retention.requirements import advice_to_grant
 from receiver.core.settings import DEFAULT_NAME
@@ -51,7 +51,6 @@ if TYPE_CHECKING:
     from receiver.core.settings import ConsumeSettings
 
 _CANNOT_CONNECT: Final = frozenset({CANNOT_CONNECT_TO_SOCKET, CANNOT_CONNECT_TO_HOST})
-_SELECT_DATABASE_AND_ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
 INBOX_ONLY: Final = Check(CheckState.WARNING, "server and tables", INBOX_ONLY_EFFECT, INBOX_ONLY_ADVICE)
 _COMMIT_UNTESTED_WITHOUT_EVENT: Final = Check(
     CheckState.WARNING,
@@ -182,12 +181,7 @@ async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedde
     # privileges are no reason for a warning.
     if embedded:
         return warnings
-    ((database, roles),) = await transaction.fetch(_SELECT_DATABASE_AND_ROLES)
-    # A role's name can have a percent sign, as in its host part, which is doubled so that it is not taken for a
-    # placeholder.
-    using_roles = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
-    grants = await transaction.fetch(Statement(f"SHOW GRANTS{using_roles}"))
-    excess = advice.excess_privileges([row[0] for row in grants], database)
+    excess = advice.excess_privileges(await read_account(transaction))
     if has_handler:  # the user's code has the same account, and may delete rows
         excess = [privilege for privilege in excess if privilege != "DELETE"]
     if excess:

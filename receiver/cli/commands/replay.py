@@ -6,8 +6,6 @@ have paused for it go on.
 
 from __future__ import annotations
 
-import signal
-import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -24,8 +22,8 @@ from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.output import write_lines
 from orbit.sdk import Binding, DeliveryState, HTTPError, OrbitClient, Subscription
-from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
+from receiver.cli.confirmation import confirm
 from receiver.core.command.inspection import resolve_task_id
 from receiver.core.command.run import (
     EXIT_FAILURE,
@@ -334,19 +332,5 @@ async def _ask_about_dangers(
 
 
 def _confirm(danger: str, request: _Request) -> None:
-    """Return if the user accepts a danger, with --yes or at a terminal. Otherwise exit."""
-    if request.yes:
-        return
-    if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr)):
-        fail(f"{printable(danger)}. Nothing was replayed; to replay all the same, add --yes", EXIT_FAILURE)
-    print_stderr(f"warning: {printable(danger)}")
-    print_stderr("replay all the same? [y/N]")
-    # Reading the line blocks the event loop, which has nothing else to do. But the loop's signal handler would then
-    # only act on Ctrl-C after the line is entered, so Python's default one is used meanwhile.
-    previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        answer = sys.stdin.readline()
-    finally:
-        signal.signal(signal.SIGINT, previous_handler)
-    if answer.strip().lower() not in {"y", "yes"}:
-        fail("nothing was replayed", EXIT_FAILURE)
+    if not request.yes:
+        confirm(danger, "replay")

@@ -24,18 +24,19 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import traceback_text, wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
+from receiver.cli.confirmation import confirm
 from receiver.core.command.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
 from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.core.records import state
+from receiver.core.records import state, user_tables
 from receiver.core.repair import RepairRefused
 from receiver.core.repair.reprocess import rebuild
 from receiver.core.repair.reprocess.index import SubjectIndex
 from receiver.core.repair.reprocess.options import Bound, Options
 from receiver.core.repair.reprocess.rebuild import LONGEST_STEP_S, Rebuild
 from receiver.core.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
-from receiver.core.repair.reprocess.tables import check_write
+from receiver.core.repair.reprocess.tables import WriteLimit
 from receiver.core.repair.reprocess.writers import require_current_name, require_only_writer
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.settings import load_batch_size, load_call_timeout, load_mistakes, load_settings
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from datetime import datetime
 
+    from receiver.core.handler.mistakes import Mistakes
     from receiver.core.handler.transaction import OnResult
     from receiver.core.settings import Settings
 
@@ -59,10 +61,11 @@ class _Request(NamedTuple):
     name: str
     options: Options
     function: OnResult
-    handler: Handler
+    mistakes: Mistakes
     batch_size: int | None
     budget_s: float
     dry_run: bool
+    yes: bool
     show_traceback: bool
 
 
@@ -77,6 +80,7 @@ def reprocess(
     since: tuple[str, datetime] | None,
     until: tuple[str, datetime] | None,
     dry_run: bool,
+    yes: bool,
     abandon: bool,
 ) -> None:
     """Begin, continue or abandon the run `name`, and print the numbers."""
@@ -99,7 +103,7 @@ def reprocess(
     elif mistake := _find_mistake(options, idempotent=idempotent):
         fail(mistake, EXIT_USAGE)
     else:
-        _load_and_run(name, options, dry_run=dry_run)
+        _load_and_run(name, options, dry_run=dry_run, yes=yes)
 
 
 def _find_mistake(options: Options, *, idempotent: bool) -> str | None:
@@ -132,7 +136,7 @@ async def _abandon(settings: Settings, name: str) -> None:
         )
 
 
-def _load_and_run(name: str, options: Options, *, dry_run: bool) -> None:
+def _load_and_run(name: str, options: Options, *, dry_run: bool, yes: bool) -> None:
     settings = read_settings(load_settings)
     show_traceback = read_settings(wants_details)
     try:
@@ -142,16 +146,9 @@ def _load_and_run(name: str, options: Options, *, dry_run: bool) -> None:
         # `load_handler` blames RECEIVER_HANDLER in its errors, but here the name came from --handler.
         fail(str(error).replace(HANDLER_VARIABLE, "--handler"), EXIT_USAGE)
     warn_of_weak_tls(settings.dsn)
-    # The reader goes into the keys of the tasks that the function submits, so that they differ from those of the
-    # receiver and of other runs.
-    handler = Handler(
-        function,
-        read_settings(load_mistakes),
-        reader=f"reprocess {settings.consumer_name} {name}",
-        restrict=partial(check_write, options.tables) if options.tables else None,
-    )
+    mistakes = read_settings(load_mistakes)
     batch_size, budget_s = read_settings(load_batch_size), max(BUDGET_S, read_settings(load_call_timeout))
-    request = _Request(name, options, function, handler, batch_size, budget_s, dry_run, show_traceback)
+    request = _Request(name, options, function, mistakes, batch_size, budget_s, dry_run, yes, show_traceback)
     counts = run_or_exit(_reprocess(settings, request))
     write_lines(
         f"{'would_process' if dry_run else 'processed'}={counts.processed} stale={counts.stale} pruned={counts.pruned}"
@@ -172,11 +169,13 @@ async def _reprocess(settings: Settings, request: _Request) -> Position:
         try:
             with closing(SubjectIndex()) as index:
                 job = kind(
-                    *(lane, index, settings.scope, request.name, request.handler),
+                    *(lane, index, settings.scope, request.name, await _handler_for(lane, settings, request)),
                     options=options,
                     batch_size=request.batch_size,
                     budget_s=request.budget_s,
                 )
+                if isinstance(job, Rebuild):
+                    _announce_deletion(await job.rows_to_delete(), request)
                 position = await job.begin(dry_run=request.dry_run)
                 if position.finished:
                     print_stderr("this run had already finished; to start again, give --run another name")
@@ -193,6 +192,25 @@ async def _reprocess(settings: Settings, request: _Request) -> Position:
             raise RepairRefused(f"{failure}; correct it, and repeat the command to go on") from None
         except sqlite3.OperationalError as error:
             raise RepairRefused(f"cannot use a temporary file: {error}; check TMPDIR") from None
+
+
+async def _handler_for(lane: Lane, settings: Settings, request: _Request) -> Handler:
+    restrict = None
+    if tables := request.options.tables:
+        functions = await lane.read(user_tables.read_functions, budget_s=BUDGET_S)
+        restrict = WriteLimit(settings.dsn.database or "", tables, functions).check
+    return Handler(request.function, request.mistakes, reader=None, restrict=restrict)
+
+
+def _announce_deletion(rows: dict[str, int], request: _Request) -> None:
+    if not rows:
+        return
+    counts = " and ".join(f"{count} of {table}" for table, count in rows.items())
+    danger = f"a rebuild deletes all rows, {counts}. Those that no result has written will not come back"
+    if request.yes or request.dry_run:
+        print_stderr(printable(danger))
+    else:
+        confirm(danger, "rebuild")
 
 
 async def _check_start(lane: Lane, settings: Settings, request: _Request) -> None:

@@ -19,18 +19,15 @@ from receiver.core.stored_paths import keeps_path
 
 @keeps_path
 class NotDerivable(InvalidRequest):
-    """A batch function has submitted a task without a key.
-
-    No key can be derived for it, because a replay passes the function other lists of events.
-    """
+    """A batch function, or that of `receiver reprocess`, has submitted a task without a key."""
 
 
 @dataclass(slots=True)
 class Origin:
     """What the keys of the tasks that one call submits are derived from."""
 
-    reader: str = ""
-    """Tells apart the consumers that get the same event, such as two subscriptions."""
+    reader: str | None = ""
+    """Tells apart the consumers that get the same event, such as two subscriptions. None is `receiver reprocess`."""
     event_id: str | None = None
     """The event that the function has got, or None for a batch function."""
     task_counters: defaultdict[str, count[int]] = field(default_factory=lambda: defaultdict(count))

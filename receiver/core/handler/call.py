@@ -119,7 +119,7 @@ class Handler:
         self,
         handler: OnResult,
         mistakes: Mistakes | None = None,
-        reader: str = "",
+        reader: str | None = "",
         *,
         restrict: Callable[[str], None] | None = None,
     ) -> None:

@@ -13,6 +13,7 @@ migrate         brings the tables to this version, with the files in `migrations
 indexes         adds the indexes that a table lacks
 dialect         how the tables differ on OceanBase
 catalog         which tables and privileges the account has
+grants          what it was granted, and the statement that grants it more
 privileges      whether the account can use a table
 access          helpers that build statements, read and page through rows, and retry
 event_sql       the SQL of the inbox, which has a row for each stored result event

@@ -23,7 +23,6 @@ _OF_OUR_TABLES: Final = "WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME IN ($nam
 _TABLES: Final = sql(f"SELECT TABLE_NAME FROM information_schema.TABLES {_OF_OUR_TABLES}")
 _COLUMNS: Final = sql(f"SELECT TABLE_NAME, COLUMN_NAME, PRIVILEGES FROM information_schema.COLUMNS {_OF_OUR_TABLES}")
 _INDEXES: Final = sql(f"SELECT DISTINCT TABLE_NAME, INDEX_NAME FROM information_schema.STATISTICS {_OF_OUR_TABLES}")
-_ACCOUNT: Final = sql("SELECT DATABASE(), CURRENT_USER()")
 
 
 class VisibleTable(NamedTuple):
@@ -31,19 +30,6 @@ class VisibleTable(NamedTuple):
 
     privileges: frozenset[str]
     indexes: frozenset[str]
-
-
-class Account(NamedTuple):
-    """The session's database, and its account as `user@host`."""
-
-    database: str
-    name: str
-
-    def grant(self, privileges: str, table: str | None = None) -> str:
-        """Return the statement that gives this account the privileges on a table, or on its whole database."""
-        user, _, host = self.name.rpartition("@")
-        tables = "*" if table is None else _quote(table)
-        return f"GRANT {privileges} ON {_quote(self.database)}.{tables} TO {_quote(user)}@{_quote(host)}"
 
 
 async def read_visible_tables(transaction: Transaction) -> dict[str, VisibleTable]:
@@ -68,10 +54,6 @@ async def read_readable_tables(transaction: Transaction) -> set[str]:
     return {name for name, table in (await read_visible_tables(transaction)).items() if "SELECT" in table.privileges}
 
 
-async def read_account(transaction: Transaction) -> Account:
-    return Account(*(await transaction.fetch(_ACCOUNT))[0])
-
-
 def find_missing_indexes(visible: Mapping[str, VisibleTable]) -> list[Index]:
     """Return the indexes that the first form of a table did not have, and that nobody has added. No I/O."""
     return [
@@ -80,7 +62,3 @@ def find_missing_indexes(visible: Mapping[str, VisibleTable]) -> list[Index]:
         for index in sorted(metadata.tables[name].indexes, key=lambda index: str(index.name))
         if index.name not in table.indexes
     ]
-
-
-def _quote(name: str) -> str:
-    return f"`{name.replace('`', '``')}`"

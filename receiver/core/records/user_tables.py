@@ -24,8 +24,12 @@ _CHILDREN: Final = sql(
     " WHERE REFERENCED_TABLE_SCHEMA = DATABASE() AND REFERENCED_TABLE_NAME = $table"
 )
 _TRIGGERS: Final = sql(
-    "SELECT TRIGGER_NAME, ACTION_STATEMENT FROM information_schema.TRIGGERS"
+    "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS"
     " WHERE EVENT_OBJECT_SCHEMA = DATABASE() AND EVENT_OBJECT_TABLE = $table"
+)
+_FUNCTIONS: Final = sql(
+    "SELECT DISTINCT ROUTINE_NAME FROM information_schema.ROUTINES"
+    " WHERE ROUTINE_TYPE = 'FUNCTION' AND ROUTINE_SCHEMA <> 'sys'"
 )
 COUNT_EVENTS: Final = sql(
     "SELECT COUNT(*) FROM receiver_inbox WHERE consumer_name IN ($names) AND queue_id = $queue_id"
@@ -40,13 +44,13 @@ WITHOUT_ROLLBACK: Final = Statement(
 
 
 class UserTable(NamedTuple):
-    """`children` are the tables with a foreign key to it, and `triggers` has each trigger's SQL by its name."""
+    """`children` are the tables with a foreign key to it."""
 
     name: str
     is_transactional: bool
     has_rows: bool
     children: list[str]
-    triggers: dict[str, str]
+    triggers: list[str]
 
     @property
     def conversion_ddl(self) -> str:
@@ -65,7 +69,7 @@ async def read_table(transaction: Transaction, name: str) -> UserTable | None:
         is_transactional=transaction.is_oceanbase or found[2] == "InnoDB",
         has_rows=await has_rows(transaction, name),
         children=[child for (child,) in await transaction.fetch(_CHILDREN, table)],
-        triggers=dict(await transaction.fetch(_TRIGGERS, table)),
+        triggers=[trigger for (trigger,) in await transaction.fetch(_TRIGGERS, table)],
     )
 
 
@@ -73,14 +77,25 @@ async def has_rows(transaction: Transaction, name: str) -> bool:
     return bool(await transaction.fetch(_about(name, "SELECT 1 FROM {} LIMIT 1")))
 
 
-async def delete_all(transaction: Transaction, name: str) -> None:
-    """Unlike TRUNCATE, this can be rolled back, and runs the table's triggers."""
-    await transaction.execute(_about(name, "DELETE FROM {}"))
+async def count_rows(transaction: Transaction, name: str) -> int:
+    ((count,),) = await transaction.fetch(_about(name, "SELECT COUNT(*) FROM {}"))
+    return int(count)
+
+
+async def delete_all(transaction: Transaction, name: str, *, checks_keys: bool) -> None:
+    """Unlike TRUNCATE, this can be rolled back."""
+    hint = "" if checks_keys else "/*+ SET_VAR(foreign_key_checks = OFF) */ "
+    await transaction.execute(_about(name, f"DELETE {hint}FROM {{}}"))
 
 
 async def delete_none(transaction: Transaction, name: str) -> None:
     """MySQL checks the privilege all the same."""
     await transaction.execute(_about(name, "DELETE FROM {} WHERE FALSE"))
+
+
+async def read_functions(transaction: Transaction) -> list[str]:
+    """Return the names of the stored functions in any database. An account sees all that it may call."""
+    return [name for (name,) in await transaction.fetch(_FUNCTIONS)]
 
 
 def _about(name: str, text: str) -> Statement:

@@ -12,7 +12,7 @@ from orbit.protocol.http.permissions import Permission, with_option
 from orbit.runtime.settings import SettingsError
 from receiver.core.config.retention import RETENTION_VARIABLE
 from receiver.core.records import state
-from receiver.core.records.catalog import read_account
+from receiver.core.records.grants import read_account
 from receiver.core.records.privileges import delete_nothing
 
 if TYPE_CHECKING:

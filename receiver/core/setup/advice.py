@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
@@ -12,9 +11,8 @@ from orbit.sdk import HTTPError, NodeTooOld, TransportError
 from receiver.core.records.schema import metadata
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from orbit.mysql.checks.server import Problem
+    from receiver.core.records.grants import Account
 
 _CREDENTIAL_ADVICE: Final = {
     ErrorCode.UNAUTHENTICATED: "ask the operator of Orbit for a new credential, and put it in place of the old one;"
@@ -25,10 +23,6 @@ _CREDENTIAL_ADVICE: Final = {
 
 UNNEEDED_PRIVILEGES: Final = ("DELETE", "DROP", "ALTER", "CREATE", "INDEX", "REFERENCES", "TRIGGER")
 """Privileges that a running receiver does not need, and that can damage its tables."""
-
-_GRANT: Final = re.compile(
-    r"GRANT (?P<privileges>[A-Z, ]+) ON (?:TABLE )?(?P<database>\*|`(?:[^`]|``)+`)\.(?P<table>\S+) TO "
-)
 
 
 def for_problem(problem: Problem) -> str:
@@ -51,24 +45,5 @@ def for_subscription(error: Exception) -> str:
     return "correct what the message names; `receiver init --subscribe` prints the right subscription"
 
 
-def excess_privileges(grants: Iterable[str], database: str) -> list[str]:
-    """Return the UNNEEDED_PRIVILEGES that these lines of SHOW GRANTS give for the receiver's tables."""
-    excess: set[str] = set()
-    for line in grants:
-        grant = _GRANT.match(line)
-        if grant is None or not _matches_database(grant["database"], database):
-            continue
-        if grant["table"] == "*" or grant["table"].strip("`") in metadata.tables:
-            granted = {privilege.strip() for privilege in grant["privileges"].split(",")}
-            excess |= set(UNNEEDED_PRIVILEGES) if "ALL PRIVILEGES" in granted else granted & {*UNNEEDED_PRIVILEGES}
-    return [privilege for privilege in UNNEEDED_PRIVILEGES if privilege in excess]
-
-
-def _matches_database(granted: str, database: str) -> bool:
-    """Return whether the name in a grant, which can have the wildcards of LIKE, matches the database."""
-    if granted == "*":
-        return True
-    # A backslash and the character after it are one token, which is never a wildcard.
-    tokens = re.findall(r"\\.|[^\\]", granted[1:-1].replace("``", "`"), re.DOTALL)
-    pattern = "".join({"_": ".", "%": ".*"}.get(token, re.escape(token[-1])) for token in tokens)
-    return re.fullmatch(pattern, database, re.DOTALL) is not None
+def excess_privileges(account: Account) -> list[str]:
+    return [privilege for privilege in UNNEEDED_PRIVILEGES if account.may_have(privilege, metadata.tables)]

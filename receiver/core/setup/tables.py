@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from orbit.mysql.checks.tables import judge_shape
 from orbit.mysql.lane import Lane
 from receiver.core.records import fence
-from receiver.core.records.catalog import find_missing_indexes, read_account, read_visible_tables
+from receiver.core.records.catalog import find_missing_indexes, read_visible_tables
+from receiver.core.records.grants import read_account
 from receiver.core.records.migrate import STEPS
 from receiver.core.records.schema import SHAPES, metadata
 from receiver.core.records.state import CALL_TIMEOUT_S
@@ -28,7 +29,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.pool import LanePool
-    from receiver.core.records.catalog import Account, VisibleTable
+    from receiver.core.records.catalog import VisibleTable
+    from receiver.core.records.grants import Account
     from receiver.core.settings import Settings
 
 ALL_TABLES: Final = tuple(metadata.tables.values())

@@ -118,6 +118,6 @@ def _open_database(mysql, prefix):
         with admin_cursor(created.admin) as cursor:
             cursor.execute("SET foreign_key_checks = 0, transaction_isolation = 'REPEATABLE-READ'")
             cursor.execute("SET wait_timeout = DEFAULT")  # it is idle between histories
-            yield Database(mysql.create_account(created, PLATFORM_PRIVILEGES), cursor)
+            yield Database(mysql.create_account(created, (*PLATFORM_PRIVILEGES, "TRIGGER")), cursor)
     finally:
         mysql.drop_database(created)

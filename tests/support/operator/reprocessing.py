@@ -35,7 +35,7 @@ class Reprocessor:
     def rebuild(self, meanwhile):
         """No row may be lost. If a slip leaves it unfinished, call `meanwhile`, and follow the advice of `status`."""
         before = Counter(self._site.read_rows())
-        ended = self._site.run(f"{self._command('fill')} --rebuild bookings")
+        ended = self._site.run(f"{self._command('fill')} --rebuild bookings --yes")
         if ended.code == -signal.SIGKILL:
             meanwhile()
             ended = self._continue_as_advised()

@@ -273,7 +273,8 @@ class GuardedConnection(PoolProxiedConnection):
         if self.restrict is not None:
             self.restrict(code)
         statement.recorder = recorder
-        recorder.note_statement(written_table(code))
+        target = written_table(code)
+        recorder.note_statement(target.table if target else None)
 
     def commit(self) -> None:
         if not self.is_reporting_outcome:

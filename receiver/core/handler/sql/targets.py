@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
 _NAME: Final = r"(?:`\w+`|[\w$]+|\?)"
-_TABLE: Final = rf"(?:{_NAME}\s*\.\s*)?(?P<table>{_NAME})"
+_TABLE: Final = rf"(?:(?P<database>{_NAME})\s*\.\s*)?(?P<table>{_NAME})"
 _MODIFIERS: Final = r"(?:\s+(?:LOW_PRIORITY|HIGH_PRIORITY|DELAYED|QUICK|IGNORE)\b)*"
 _ALIAS_AND_HINT: Final = rf"(?:\s+(?:AS\s+)?{_NAME})?(?:\s+(?:USE|FORCE)\s+(?:INDEX|KEY)\s*\([^()]*\))?"
 
@@ -18,10 +18,19 @@ _DELETE: Final = re.compile(
 )
 
 
-def written_table(code: str) -> str | None:
-    """Return the table that a statement writes, without its database. Take `StatementGuard.code_of`.
+class Target(NamedTuple):
+    """Both names are in upper case. `database` is None if the statement names none."""
 
-    None is for a query, a write that joins tables, and a name that needs its quotes.
+    database: str | None
+    table: str
+
+
+def written_table(code: str) -> Target | None:
+    """Return the table that a statement writes. Take `StatementGuard.code_of`.
+
+    None is for a query, a write that joins tables, and a table whose name needs its quotes.
     """
     write = _INSERT.match(code) or _UPDATE.match(code) or _DELETE.match(code)
-    return None if write is None or write["table"] == "?" else write["table"].strip("`")
+    if write is None or write["table"] == "?":
+        return None
+    return Target(write["database"] and write["database"].strip("`"), write["table"].strip("`"))

@@ -31,11 +31,11 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import format_time
 from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.records import locks, rebuilds, state, user_tables
-from receiver.core.records.catalog import read_account
+from receiver.core.records.grants import read_account
 from receiver.core.records.rebuilds import Hold
 from receiver.core.repair import RepairRefused
 from receiver.core.repair.reprocess.run import BUDGET_S, Position, ReprocessRun, note_of
-from receiver.core.repair.reprocess.tables import children_first, find_objection
+from receiver.core.repair.reprocess.tables import children_first, find_blind_spot, find_objection
 from receiver.core.restore.fence import Fence
 from receiver.core.setup.names import read_names
 
@@ -63,6 +63,17 @@ class Rebuild(ReprocessRun):
         await super().read_inbox(position, progress)
         if not position.emptied:
             await self._with_retries(partial(self._lane.read, self._require_history, budget_s=BUDGET_S))
+
+    async def rows_to_delete(self) -> dict[str, int]:
+        """Check like a dry run, and count the rows of each table that has any. A run that has begun gives none."""
+        await self.begin(dry_run=True)
+
+        async def count(tx: Transaction) -> dict[str, int]:
+            if await self._read_position(tx, lock=False) is not None:
+                return {}
+            return {name: rows for name in self._options.tables if (rows := await user_tables.count_rows(tx, name))}
+
+        return await self._with_retries(partial(self._lane.read, count, budget_s=LONGEST_STEP_S))
 
     async def withdraw(self) -> Position | None:
         """Unless the tables were emptied, free the receivers and forget the run.
@@ -126,9 +137,11 @@ class Rebuild(ReprocessRun):
     async def _open(self, calls: HandlerCalls, tx: Transaction, position: Position) -> None:
         await self._require_history(tx)
         tables = await self._examine_tables(tx)
-        unfilled = [name for name in children_first(tables) if await user_tables.has_rows(tx, name)]
+        # Without an order, the tables refer to themselves or to each other, and all that do are emptied.
+        order = children_first(tables)
+        unfilled = [name for name in order or self._options.tables if await user_tables.has_rows(tx, name)]
         for name in unfilled:
-            await _delete_all(tx, name)
+            await _delete_all(tx, name, checks_keys=order is not None)
         position.emptied, position.inbox_rows = True, self.rows_read
         calls.declare_sequence()
         await self._call_for_next_subjects(calls, tx, position)
@@ -168,6 +181,8 @@ class Rebuild(ReprocessRun):
                 )
 
     async def _examine_tables(self, tx: Transaction) -> list[UserTable]:
+        if blind_spot := find_blind_spot(await read_account(tx)):
+            raise RepairRefused(blind_spot)
         tables = []
         for name in self._options.tables:
             if (table := await user_tables.read_table(tx, name)) is None:
@@ -229,7 +244,7 @@ async def _forget_key(tx: Transaction, scope: Mapping[str, str], run: str) -> No
 
 
 async def _require_delete(tx: Transaction, table: str) -> None:
-    grant = (await read_account(tx)).grant("DELETE, TRIGGER", table)
+    grant = (await read_account(tx)).grant("DELETE")
     try:
         await user_tables.delete_none(tx, table)
     except StatementFailed as error:
@@ -238,15 +253,15 @@ async def _require_delete(tx: Transaction, table: str) -> None:
         raise RepairRefused(f"the account may not empty {table}; as an administrator, run: {grant}") from None
 
 
-async def _delete_all(tx: Transaction, table: str) -> None:
+async def _delete_all(tx: Transaction, table: str, *, checks_keys: bool) -> None:
     try:
-        await user_tables.delete_all(tx, table)
+        await user_tables.delete_all(tx, table, checks_keys=checks_keys)
     except StatementFailed as error:
         if error.errno not in {ROW_IS_REFERENCED, ROW_IS_REFERENCED_BY}:
             raise
         raise RepairRefused(
-            f"a foreign key keeps the rows of {table} from being deleted; if it is the table's own, empty it yourself"
-            " once --dry-run has passed"
+            f"a foreign key keeps the rows of {table} from being deleted, perhaps one of another database;"
+            " correct the rows with --idempotent, or empty the table yourself"
         ) from None
 
 

@@ -25,7 +25,7 @@ async def test_results_wait_for_an_unfinished_rebuild_while_their_tasks_run(embe
         await mail("a", 1)
         await mail("b", 2)
         (own,) = await ran(f"{command} --rebuild orbit_tasks", variables=variables)
-        (failed,) = await ran(command, variables=variables | {"FAIL_AT": "b"})
+        (failed,) = await ran(f"{command} --yes", variables=variables | {"FAIL_AT": "b"})
         assert (own.code, failed.code) == (1, 1)
         await mail("c", 1)
         await worker.logged(message("database unavailable"))

@@ -16,7 +16,20 @@ async def adds(transaction, event):
         await until(lambda: not gate.exists())
     if event.key == os.environ.get("FAIL_AT", ""):
         raise KeyError
-    await transaction.execute("INSERT INTO totals VALUES ('all', 1) ON DUPLICATE KEY UPDATE total = total + 1")
+    await transaction.execute(
+        "INSERT INTO totals (name, total) VALUES ('all', 1) ON DUPLICATE KEY UPDATE total = total + 1"
+    )
+
+
+async def adds_and_runs(transaction, event):
+    await adds(transaction, event)
+    await transaction.execute(os.environ["STATEMENT"])
+
+
+async def mails(transaction, _event):
+    from receiver import App
+
+    await transaction.execute(App().task("mail")(lambda _: None).statement())
 
 
 async def updates(transaction, _event):

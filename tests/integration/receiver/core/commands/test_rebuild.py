@@ -1,6 +1,7 @@
 """`receiver reprocess --rebuild` leaves each result's rows once, or refuses before it has changed anything."""
 
 import asyncio
+import secrets
 import shlex
 import signal
 from contextlib import asynccontextmanager
@@ -11,6 +12,7 @@ import pytest
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.unchecked import UncheckedStore
 from receiver.core.records.body import without_result
+from receiver.core.records.schema import metadata
 from receiver.core.records.state import advance_pruned_until
 from receiver.core.repair.reprocess.report import rebuild_problem
 from receiver.testing import make_event
@@ -33,7 +35,7 @@ long = pytest.mark.long
 
 
 def words(function="adds", *options, run="one"):
-    return ["reprocess", "--run", run, "--handler", f"{MODULE}:{function}", "--rebuild", "totals", *options]
+    return ["reprocess", "--run", run, "--handler", f"{MODULE}:{function}", "--yes", "--rebuild", "totals", *options]
 
 
 async def total(receiver):
@@ -265,17 +267,68 @@ async def test_a_table_with_a_foreign_key_must_be_rebuilt_too(shop):
     assert (answer.code, await shop.state(), len(await shop.sql("SELECT * FROM `lines`"))) == (0, (6, False), 6)
 
 
-@long
-async def test_a_triggers_table_must_be_rebuilt_too(shop):
-    await shop.sql("CREATE TABLE audit (id SERIAL)")
-    await shop.sql("CREATE TRIGGER tidy BEFORE INSERT ON totals FOR EACH ROW SET NEW.name = REPLACE(NEW.name, 'x', '')")
+async def test_a_table_with_a_trigger_is_refused(shop):
+    await shop.sql("CREATE TABLE audit (note TEXT)")
+    await shop.sql("CREATE TRIGGER logs AFTER UPDATE ON totals FOR EACH ROW INSERT INTO audit VALUES ('it''s new')")
+    assert "trigger logs" in await shop.refusal(words("adds", "--rebuild", "audit"))
+    await shop.sql("DROP TRIGGER logs")
+    assert ((await shop.run(words())).code, await shop.state()) == (0, (6, False))
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE totals JOIN points SET points.n = points.n + 10",
+        "SELECT give_points()",
+        pytest.param("WITH one AS (SELECT 1) UPDATE points SET n = n + 10", marks=long),
+        pytest.param("UPDATE elsewhere.totals SET total = 10", marks=long),
+    ],
+)
+async def test_a_write_that_could_reach_another_table_is_refused(shop, statement):
+    await shop.sql("CREATE TABLE points SELECT 30 AS n")
     await shop.sql(
-        "CREATE TRIGGER logs AFTER UPDATE ON totals FOR EACH ROW BEGIN"
-        " IF NEW.name <> 'DELETE FROM x' THEN INSERT INTO `audit` VALUES (); END IF; END"
+        "CREATE FUNCTION give_points() RETURNS INT DETERMINISTIC BEGIN UPDATE points SET n = n + 10; RETURN 1; END"
     )
-    assert "trigger logs" in await shop.refusal(words())
-    answer = await shop.run(words("adds", "--rebuild", "audit"))
-    assert (answer.code, await shop.state(), len(await shop.sql("SELECT * FROM audit"))) == (0, (6, False), 5)
+    try:
+        assert "NotAllowed" in await shop.refusal(words("adds_and_runs"), STATEMENT=statement)
+    finally:
+        await shop.sql("DROP FUNCTION give_points")
+    assert await shop.sql("SELECT n FROM points") == [{"n": 30}]
+
+
+async def test_rows_are_only_deleted_with_consent(shop):
+    await shop.sql("INSERT INTO totals VALUES ('opening balance', 0)")
+    assert "2 of totals" in await shop.refusal([word for word in words() if word != "--yes"])
+
+
+@pytest.mark.parametrize("parent", ["`lines` (id)", pytest.param("totals (id)", marks=long)])
+async def test_tables_can_refer_to_themselves_and_each_other(shop, parent):
+    await shop.sql(LINES.replace(" ON DELETE CASCADE", ""))
+    await shop.sql("INSERT INTO `lines` (name) VALUES ('all')")
+    await shop.sql("ALTER TABLE totals ADD id SERIAL, ADD parent BIGINT UNSIGNED")
+    await shop.sql(f"ALTER TABLE totals ADD FOREIGN KEY (parent) REFERENCES {parent}")
+    await shop.sql("UPDATE totals SET parent = 1")
+    answer = await shop.run(words("with_lines", "--rebuild", "lines"))
+    assert (answer.code, await shop.state(), len(await shop.sql("SELECT * FROM `lines`"))) == (0, (6, False), 6)
+
+
+async def test_an_account_that_does_not_see_all_tables_is_refused(shop):
+    await shop.sql(LINES)
+    await shop.sql("INSERT INTO `lines` (name) VALUES ('all')")
+    dsn = shop.receiver.dsns.admin.with_account(f"u{secrets.token_hex(8)}", "password")
+    await shop.sql(f"CREATE USER {dsn.user} IDENTIFIED BY 'password'")
+    for table in ("totals", *metadata.tables):
+        await shop.sql(f"GRANT SELECT, INSERT, UPDATE, DELETE, TRIGGER ON `{table}` TO {dsn.user}")
+    await shop.sql((await shop.refusal(words(), ORBIT_RECEIVER_DSN=dsn.render())).partition("run: ")[2])
+    assert "foreign key" in await shop.refusal(words(), ORBIT_RECEIVER_DSN=dsn.render())
+    await shop.sql(f"DROP USER {dsn.user}")
+
+
+@pytest.mark.with_features
+async def test_a_correction_may_not_repeat_a_task_without_a_key(shop):
+    answer = await shop.run(["reprocess", "--run", "one", "--handler", f"{MODULE}:mails", "--idempotent"])
+    assert (answer.code, "NotDerivable" in answer.said[-1]) == (1, True)
+    assert await shop.sql("SELECT * FROM receiver_outbox") == []
 
 
 @long
@@ -290,13 +343,6 @@ async def test_the_advised_grant_lets_the_receivers_account_rebuild(shop):
     usual = {"ORBIT_RECEIVER_DSN": shop.receiver.dsns.run.render()}
     await shop.sql((await shop.refusal(words(), **usual)).partition("run: ")[2])
     assert ((await shop.run(words(), **usual)).code, await shop.state()) == (0, (6, False))
-
-
-@long
-async def test_a_new_table_needs_no_further_privilege(shop):
-    await shop.sql("DELETE FROM totals")
-    answer = await shop.run(words(), ORBIT_RECEIVER_DSN=shop.receiver.dsns.run.render())
-    assert (answer.code, await shop.state()) == (0, (6, False))
 
 
 async def test_another_queue_with_the_same_handler_must_be_ruled_out(shop):

@@ -22,7 +22,7 @@ def table_of(sql):
     ],
 )
 def test_a_write_of_one_table(sql):
-    assert table_of(sql) == "ORDERS"
+    assert table_of(sql).table == "ORDERS"
 
 
 @pytest.mark.parametrize(

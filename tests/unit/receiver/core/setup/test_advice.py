@@ -7,6 +7,7 @@ import pytest
 from orbit.mysql.checks.server import Problem, Requirements, judge
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, TransportError
+from receiver.core.records.grants import Account
 from receiver.core.settings import find_wrong_settings
 from receiver.core.setup.advice import excess_privileges, for_problem, for_subscription
 
@@ -67,4 +68,4 @@ def test_only_a_wrong_subscription_is_created_again() -> None:
     ],
 )
 def test_privileges_that_a_receiver_does_not_need(grant: str, found: list[str]) -> None:
-    assert excess_privileges(["GRANT USAGE ON *.* TO `u`@`%`", grant], "inbox")[:4] == found
+    assert excess_privileges(Account("inbox", "u@%", ["GRANT USAGE ON *.* TO `u`@`%`", grant]))[:4] == found
