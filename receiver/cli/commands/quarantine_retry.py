@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
+from orbit.mysql.pool import LanePool
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.shutdown import shutdown_signals
-from orbit.sdk import DeliveryState, OrbitClient, OrbitError, Subscription
+from orbit.sdk import DeliveryState, OrbitClient, OrbitError
 from orbit.sdk.task_ids import has_orbit_form
 from orbit.terminal.lines import word
 from orbit.terminal.printer import Printer
@@ -35,15 +36,16 @@ from receiver.core.repair import reports
 from receiver.core.repair.results import refuse_before_replay
 from receiver.core.restore.deliveries import find_deliveries
 from receiver.core.restore.fence import Fence
+from receiver.core.restore.replayed import retrying
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.admission import Admission
 from receiver.core.setup.binding import check_binding
-from receiver.core.setup.node import is_outage
 from receiver.core.setup.startup import check_at_start
 from receiver.core.setup.tables import ALL_TABLES, check_tables
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+    from contextlib import AbstractAsyncContextManager
 
     from receiver.core.quarantine.retry import Retried
     from receiver.core.settings import ConsumeSettings
@@ -171,6 +173,7 @@ class _Writer(NamedTuple):
     budget_s: float
     admission: Admission
     fence: Fence
+    retrying: Callable[[Iterable[str | None]], AbstractAsyncContextManager[None]]
 
     async def retry(self, delivery_ids: Sequence[str], *, are_named: bool) -> AsyncGenerator[Retried]:
         """Like `retry_in_order`, for any number of events. Raises Refusal if none of them may be stored now."""
@@ -178,9 +181,9 @@ class _Writer(NamedTuple):
             for start in range(0, len(delivery_ids), _PAGE_SIZE):
                 page = delivery_ids[start : start + _PAGE_SIZE]
                 await self._check()
-                named = await self.quarantine.read_event_ids(page if are_named else [])
-                with self.admission.requested(*named.values(), are_named=True):
-                    async with aclosing(retry_in_order(queue, self.quarantine, page)) as ends:
+                event_ids = list((await self.quarantine.read_event_ids(page)).values())
+                with self.admission.requested(*(event_ids if are_named else ()), are_named=True):
+                    async with self.retrying(event_ids), aclosing(retry_in_order(queue, self.quarantine, page)) as ends:
                         async for end in ends:
                             yield end
                             if isinstance(end.verdict, Undecided) and end.delivery_id != page[-1]:
@@ -194,26 +197,31 @@ class _Writer(NamedTuple):
 
 @asynccontextmanager
 async def _open_writer(settings: ConsumeSettings) -> AsyncIterator[_Writer]:
-    """Check the database, its binding and its fence, and yield a writer that goes on checking them."""
-    async with Lane(settings.dsn, name="receiver-retry") as lane:
-        await check_at_start(lane)
-        await check_tables(lane, writes=ALL_TABLES)
-        subscription = await _check_binding(lane, settings)
-        fence = await Fence.joined(lane, settings.scope)
-        admission = Admission(settings, fence.require, fence.check_server)
-        await admission.prepare(lane, subscription, (subscription and subscription.binding) or None)
-        if subscription is not None:  # Orbit answers
+    """Check the database, its binding and its fence, and yield a writer that goes on checking them.
+
+    Only Orbit knows whether a restore has lost results, so this raises OrbitError during an outage.
+    """
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        async with Lane(settings.dsn, name="receiver-retry") as lane:
+            await check_at_start(lane)
+            await check_tables(lane, writes=ALL_TABLES)
+            await check_binding(client, lane, settings)
+            subscription = await client.get_subscription(settings.subscription_id)
+            fence = await Fence.joined(lane, settings.scope)
+            admission = Admission(settings, fence.require, fence.check_server)
+            await admission.prepare(lane, subscription, subscription.binding or None)
             await refuse_before_replay(lane, settings)
-    hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
-    times = by_hand_times(settings.call_timeout_s)
-    async with (
-        Lane(settings.dsn, times, name="receiver-retry", hosts=hosts) as lane,
-        Lane(settings.dsn, times, name="receiver-retry-aside", hosts=hosts) as side_lane,
-    ):
-        store = Store(lane, **admission.for_store)
-        yield _Writer(
-            Quarantine(side_lane, **settings.scope), store, settings.batch_size, times.work_s, admission, fence
-        )
+        hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
+        times = by_hand_times(settings.call_timeout_s)
+        async with (
+            Lane(settings.dsn, times, name="receiver-retry", hosts=hosts) as lane,
+            LanePool(settings.dsn, 1, times, name="receiver-retry-aside", hosts=hosts) as side_lanes,
+        ):
+            store = Store(lane, **admission.for_store)
+            yield _Writer(
+                *(Quarantine(side_lanes, **settings.scope), store, settings.batch_size, times.work_s, admission, fence),
+                retrying=partial(retrying, client, settings.subscription_id, store, side_lanes),
+            )
 
 
 async def _report_stored(settings: ConsumeSettings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
@@ -229,24 +237,6 @@ async def _report_stored(settings: ConsumeSettings, quarantine: Quarantine, deli
         return
     for delivery_id in sorted(uncovered):
         print_stderr(f"the result of delivery {delivery_id} is stored, but {reports.NOT_COVERED}")
-
-
-async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
-    """Check that the subscription is bound to this receiver, and return it. Return None if Orbit is unavailable.
-
-    The check keeps a command with other settings from storing the subscription's events.
-    """
-    try:
-        async with OrbitClient(settings.url, settings.credentials) as client:
-            await check_binding(client, lane, settings)
-            return await client.get_subscription(settings.subscription_id)
-    except OrbitError as error:
-        if not is_outage(error):
-            raise
-        # A repair must not wait for Orbit, so only the database's own records are checked. That is enough, because the
-        # events are in this receiver's quarantine, and so were delivered to this name and database.
-        await check_binding(None, lane, settings)
-        return None
 
 
 async def _conclude(quarantine: Quarantine, end: Retried) -> dict[str, str]:

@@ -54,7 +54,8 @@ from receiver.core.repair.results import finish_discards
 from receiver.core.restore.deliveries import discarded_in_orbit, fetch_events
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
+    from contextlib import AbstractAsyncContextManager
     from typing import Never
 
     from orbit.sdk import OrbitClient
@@ -96,7 +97,10 @@ class EarlyRetry:
         tally: Tally,
         *,
         admission: Admission,
+        retrying: Callable[[Iterable[str | None]], AbstractAsyncContextManager[None]],
     ) -> None:
+        """`retrying` is that of `receiver.core.restore.replayed`."""
+        self._retrying = retrying
         self._quarantine = quarantine
         self._client = client
         self._subscription_id = subscription_id
@@ -191,7 +195,9 @@ class EarlyRetry:
         for start in range(0, len(event_ids), TAKE_OVER_BATCH_SIZE):
             events = fetch_events(self._client, self._subscription_id, event_ids[start : start + TAKE_OVER_BATCH_SIZE])
             known = [event async for event in events if self._queue.knows_task_type(event)]
-            for event_id, decision in (await self._try_to_store(known)).items():
+            async with self._retrying(event.event_id for event in known):
+                decisions = await self._try_to_store(known)
+            for event_id, decision in decisions.items():
                 # A stored event and a refused one are both decided. Only a failure of the database is tried again.
                 if not isinstance(decision, Acknowledge) and not isinstance(decision.error, EventRefused):
                     undecided.add(delivery_by_event[event_id])
@@ -305,7 +311,8 @@ class EarlyRetry:
                 if not self._has_function(entry, event):
                     for_others.add(delivery_id)
                 elif await self._quarantine.take_request(delivery_id, REQUEST_LEASE_S, self._admission.check):
-                    await self._run_requested_retry(entry, event)
+                    async with self._retrying([entry.event_id]):
+                        await self._run_requested_retry(entry, event)
         self._requests_for_others = for_others
 
     def _has_function(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> bool:

@@ -21,8 +21,10 @@ from receiver.core.quarantine.keeper import QuarantineWriter
 from receiver.core.quarantine.rows import Quarantine
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Sequence
 
+    from orbit.mysql.transaction import BoundStatement, Transaction
+    from orbit.protocol.events.event import Event
     from receiver.core.handler.transaction import OnResult
     from receiver.core.settings import ConsumeSettings
 
@@ -46,6 +48,18 @@ class EventPath(NamedTuple):
     standby: Standby
 
 
+class _InOrder:
+    """The admission of deliveries and retries. Unlike a replay, they must not commit ahead of lost results."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self.judge = database.admission.judge
+
+    def begin(self, transaction: Transaction, events: Sequence[Event]) -> list[BoundStatement]:
+        self._database.fence.require(transaction, in_order=True)
+        return self._database.admission.queries_for(transaction, events)
+
+
 @asynccontextmanager
 async def open_event_path(
     settings: ConsumeSettings,
@@ -55,7 +69,7 @@ async def open_event_path(
     draining: asyncio.Event,
 ) -> AsyncIterator[EventPath]:
     """Let an EventConsumer feed a Store. What the store refuses goes to the quarantine."""
-    store = Store(database.lanes, **database.admission.for_store)
+    store = Store(database.lanes, **database.admission.for_store | {"admit": _InOrder(database)})
     quarantine = Quarantine(database.lanes, **settings.scope)
     quarantine_writer = QuarantineWriter(Quarantine(database.quarantine_lane, **settings.scope))
     queue = InboxQueue(

@@ -27,8 +27,8 @@ from receiver.core.repair.verify.examine import are_tables_consistent
 from receiver.core.repair.verify.rules import Scope
 from receiver.core.restore.loss import LossCheck
 from receiver.core.restore.recovery import Recovery
+from receiver.core.restore.replayed import retrying
 from receiver.core.restore.watch import LossWatch
-from receiver.core.setup.probe import Probe
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
@@ -62,7 +62,9 @@ class Services:
         self.settings, self.client, self.database, self._path = settings, client, database, path
         self.draining = draining
         self._early_retry = EarlyRetry(
-            client, settings.subscription_id, path.queue, path.quarantine, path.tally, admission=database.admission
+            *(client, settings.subscription_id, path.queue, path.quarantine, path.tally),
+            admission=database.admission,
+            retrying=partial(retrying, client, settings.subscription_id, path.store, database.lanes),
         )
         self.loss_check = LossCheck(client, database.lanes, settings.scope, settings.subscription_id)
         self._loss_watch = self._create_loss_watch(self.loss_check)
@@ -70,7 +72,8 @@ class Services:
         self.has_metrics = has_metrics
         self._lag_watch = LagWatch(path.queue.read_lag)
         self.monitor = self._create_monitor(hangs)
-        database.fence.after_restore = self._loss_watch.hold_back
+        database.fence.hold_back = self._loss_watch.hold_back
+        database.fence.held_back = lambda: self._loss_watch.holds_back
         if settings.handler is not None:
             self.monitor.add_check("loss", lambda: as_typed(self._loss_watch.holds_back or "") or None)
         # The metrics cover the whole database, which other processes may use with other features.
@@ -102,9 +105,8 @@ class Services:
         """Return the loops to run beside the consumer. Each must be `watched`, or it could hang unnoticed."""
         settings, database, path = self.settings, self.database, self._path
         lanes, fence = database.lanes, database.fence
-        advance_fence = None if settings.inbox_only else partial(fence.advance, lanes)
         loops = [
-            _pause_in_outages(path.queue.health, self._pause_or_resume, path.store, database.probe, advance_fence),
+            _pause_in_outages(path.queue.health, self._pause_or_resume, path.store, self._is_outage_over),
             watched("spare connections")(settings.allowance.close_spare)(),
         ]
         if settings.inbox_only:
@@ -125,6 +127,14 @@ class Services:
         if self._retention is not None:
             loops.append(self._retention.run(settings.retention))
         return loops
+
+    async def _is_outage_over(self, in_doubt: Event | None, probes: int) -> bool:
+        # Raise the fence first, because that is how it notices a failover, that the database was dropped for a restore,
+        # or that an operator has ended the restore with a replay. An error is left to the probe, which logs it.
+        if not self.settings.inbox_only:
+            with suppress(DatabaseError):
+                await self.database.fence.advance(self.database.lanes)
+        return await self.database.probe.is_outage_over(None if self._is_held_back() else in_doubt, probes)
 
     def _is_held_back(self) -> bool:
         return bool(self._loss_watch.holds_back)
@@ -192,19 +202,9 @@ async def _pause_in_outages(
     health: Health,
     pause_or_resume: Callable[[], None],
     store: Store,
-    probe: Probe,
-    advance_fence: Callable[[], Awaitable[None]] | None,
+    is_outage_over: Callable[[Event | None, int], Awaitable[bool]],
 ) -> Never:
     """Pause the consumer whenever the database is unavailable, and resume it when a probe succeeds."""
-
-    async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
-        # Raise the fence first, because that is how it notices that the database was dropped for a restore, or that an
-        # operator has ended the restore with a replay. An error is left to the probe, which logs what is wrong.
-        if advance_fence is not None:
-            with suppress(DatabaseError):
-                await advance_fence()
-        return await probe.is_outage_over(in_doubt, probes)
-
     while True:
         # Looking up no events serves as a ping, by which an idle receiver notices an outage.
         await health.until_outage(partial(store.recorded, ()))

@@ -21,7 +21,7 @@ the database, such as sending an e-mail. Make that a task, with `receiver.outbox
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
@@ -45,7 +45,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.core.context.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, use_encryption_scope
-from receiver.core.context.origin import ORIGIN, NotDerivable, Origin
+from receiver.core.context.origin import ORIGIN, REPLAYED_TASK, NotDerivable, Origin
 from receiver.core.handler.batching import CallRecorder
 from receiver.core.handler.checks.awaits import collect_unawaited_coroutines
 from receiver.core.handler.checks.left_tasks import refuse_left_tasks
@@ -69,7 +69,7 @@ from receiver.core.records.outbox.advice import outbox_advice
 from receiver.features import as_handler
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Iterator, Sequence
 
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
@@ -128,12 +128,28 @@ class Handler:
         For `restrict`, see `GuardedConnection`.
         """
         self._restrict = restrict
+        self._replayed: list[Collection[str]] = []
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
         self._profiles = Profiles()
         self._garbage = CollectionBySize()
         self._write_follow_ups = follow_up_writer_of(handler) if isinstance(handler, Router) else None
+
+    @contextmanager
+    def replaying(self, event_ids: Collection[str]) -> Iterator[None]:
+        """In this block, treat these events as ones that the function has had before a restore.
+
+        The tasks that it then submits are held back, because Orbit may have run the same work already.
+        """
+        self._replayed.append(event_ids)
+        try:
+            yield
+        finally:
+            self._replayed.remove(event_ids)
+
+    def _is_replayed(self, event: Event) -> bool:
+        return any(event.event_id in event_ids for event_ids in self._replayed)
 
     @property
     def has_follow_ups(self) -> bool:
@@ -148,7 +164,7 @@ class Handler:
             except HandlerFailed:
                 return [[event]]  # it fails the transaction, so no other call is worth making
             if function is not None:
-                needing_call.append((function if function.batch else event.event_id, event))
+                needing_call.append(((function, self._is_replayed(event)) if function.batch else event.event_id, event))
         return [[event for _, event in run] for _, run in groupby(needing_call, itemgetter(0))]
 
     def profile_of(self, event: Event) -> CallProfile:
@@ -189,6 +205,8 @@ class Handler:
         call = await begin_call(pipeline, recorder, owner, self._mistakes)
         call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
         call.context.run(ENCRYPTION_SCOPE.set, encryption)
+        if self._is_replayed(events[0]):
+            call.context.run(REPLAYED_TASK.set, events[0].task_id)
         call.dbapi.on_late = partial(report_late_write, call, function)
         call.dbapi.restrict = self._restrict
         raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
@@ -208,11 +226,7 @@ class Handler:
         Raises StatementFailed. Safe to cancel.
         """
         if self._write_follow_ups is not None:
-            await self._write_follow_ups(transaction, events, replayed=self._is_replay_of(events))
-
-    def _is_replay_of(self, _events: Sequence[Event]) -> bool:
-        """Whether the handler has had one of these events before a restore. The subclass for replays overrides this."""
-        return False
+            await self._write_follow_ups(transaction, events, replayed=any(map(self._is_replayed, events)))
 
     async def finish(self, waiting: Sequence[CallScope], ending: TransactionOutcome | None) -> None:
         """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel."""

@@ -14,6 +14,7 @@ lost_tasks        finds submitted tasks that Orbit has lost, because its own dat
 watch             repeats the check for lost events while a receiver runs, and holds new ones back after a loss
 recovery          what that receiver does before each check, and after a loss
 replay            reads events from Orbit again, and stores those that are missing
+replayed          treats a result as replayed if a retry stores it after its replay
 checks            what a feature can check before a replay stores a result
 adoption          has Orbit record replayed events that it did not owe this receiver
 gap               finds the results that the handler has not had, and that only a replay brings

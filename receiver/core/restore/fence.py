@@ -15,6 +15,9 @@ whatever happens to the row or the server. `receiver.core.restore.fence_state` h
 the end. That declaration is refused while the marks in the first and the last table of a dump differ. But marks that
 agree end no pause, because a loader need not keep the order of the tables.
 
+A failover or a restart of MySQL takes all tables back at once, but can lose the latest results. So on any other run of
+the server, deliveries are held back until the loss check has passed, as at a start.
+
 If Orbit is embedded in the same database, the process ends instead of pausing, and the Orbit node of the next process
 waits for the restore.
 
@@ -96,8 +99,10 @@ class Fence:
         # late answer to an earlier query only changes the old one, and cannot begin the pause again.
         self._state: FenceState | None = None
         self._events_stored = asyncio.Event()
-        self.after_restore: Callable[[], object] = lambda: None
-        """Called when `advance` learns that another process has declared a restore over."""
+        self.hold_back: Callable[[], object] = lambda: None
+        """Called when results may be lost: the server has another run, or a process has declared a restore over."""
+        self.held_back: Callable[[], str | None] = lambda: None
+        """Returns why no delivery may be stored since then, or None."""
 
     @classmethod
     async def joined(cls, lanes: Lane | LanePool, scope: Mapping[str, str]) -> Fence:
@@ -167,27 +172,34 @@ class Fence:
 
         transaction.require(Precondition((fence.READ, self._scope), halt_if_restored))
 
-    def require(self, transaction: Transaction) -> None:
-        """Make the transaction raise Refusal if a restore begins before its last write. It locks no row."""
+    def require(self, transaction: Transaction, *, in_order: bool = False) -> None:
+        """Make the transaction raise Refusal if a restore begins before its last write. It locks no row.
+
+        With `in_order`, it is also refused while deliveries are held back, because it could overtake lost results.
+        """
         transaction.when_over(lambda _: self._events_stored.set())
         if self._can_pause and self.went_back:
             raise Refusal(_RESTORING_REASON)
-        transaction.require_last(partial(self._check_before_commit, transaction, self._state))
+        transaction.require_last(partial(self._check_before_commit, transaction, self._state, in_order=in_order))
 
-    def _check_before_commit(self, transaction: Transaction, fence_state: FenceState | None) -> None:
-        self._read_with_next_statement(transaction, fence_state)
+    def _check_before_commit(self, transaction: Transaction, fence_state: FenceState | None, *, in_order: bool) -> None:
+        self._read_with_next_statement(transaction, fence_state, in_order=in_order)
         if transaction.ran_application:  # a handler's call can last for seconds
             self.guard(transaction)
 
-    def _read_with_next_statement(self, transaction: Transaction, fence_state: FenceState | None) -> None:
+    def _read_with_next_statement(
+        self, transaction: Transaction, fence_state: FenceState | None, *, in_order: bool = False
+    ) -> None:
         if not self._can_pause or fence_state is None:
             return
         before = fence_state.seen  # see `_read_and_note`
 
         def refuse_if_restored(rows: list[tuple[Any, ...]] | None) -> None:
-            fence_state.note(before, None if rows is None else fence.parse_reading(rows))
+            self._note(fence_state, before, None if rows is None else fence.parse_reading(rows))
             if fence_state.restoring:
                 raise Refusal(_RESTORING_REASON)
+            if in_order and (reason := self.held_back()):
+                raise Refusal(reason)
 
         def note_error(error: DatabaseError) -> None:
             with self._noting_errors(fence_state):
@@ -225,10 +237,10 @@ class Fence:
             before = fence_state.seen
             reading, is_over = await lanes.run(partial(self._advance, fence_state), budget_s=CALL_TIMEOUT_S)
             # Note the new time only after the COMMIT. Before it, other transactions would find the fence too low.
-            fence_state.note(before, reading)
+            self._note(fence_state, before, reading)
             if is_over and reading is not None and self._state is fence_state:
                 self._state = FenceState(reading)
-                self.after_restore()
+                self.hold_back()
         if self._can_pause and self.went_back:
             raise Refusal(_RESTORING_REASON)
 
@@ -314,8 +326,14 @@ class Fence:
         # Take this before the query; `FenceState.note` says why.
         before = fence_state.seen
         reading = await self._read(transaction)
-        fence_state.note(before, reading)
+        self._note(fence_state, before, reading)
         return reading
+
+    def _note(self, fence_state: FenceState, before: FenceReading, reading: FenceReading | None) -> None:
+        run_before = fence_state.seen.server_run
+        fence_state.note(before, reading)
+        if self._can_pause and fence_state.seen.server_run != run_before:
+            self.hold_back()
 
     async def _read(self, transaction: Transaction) -> FenceReading | None:
         return fence.parse_reading(await transaction.fetch(fence.READ, self._scope))

@@ -24,7 +24,7 @@ from collections import defaultdict, deque
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import groupby, islice, takewhile, zip_longest
+from itertools import islice, takewhile, zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
@@ -43,7 +43,6 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState
 from orbit.sdk.http.waiting import patiently
 from receiver import features
-from receiver.core.context.origin import REPLAYED_TASK
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.decision import Acknowledge, QueueTimeout
 from receiver.core.inbox.entry import Entry
@@ -62,15 +61,11 @@ from receiver.core.restore.exemptions import read_exemptions
 from receiver.core.setup.lost_orders import FOR_OTHER_ARGUMENTS
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
     from datetime import datetime
 
-    from orbit.mysql.transaction import Transaction
     from orbit.protocol.http.replay import ReplayEntry, ReplayPage
     from orbit.sdk import OrbitClient
-    from receiver.core.handler.mistakes import Mistakes
-    from receiver.core.handler.scope import CallScope
-    from receiver.core.handler.transaction import OnResult
     from receiver.core.restore.checks import ReplayCheck
     from receiver.core.settings import ConsumeSettings
     from receiver.core.setup.admission import Admission
@@ -119,49 +114,13 @@ class _ListedEvent(NamedTuple):
     event: Event
 
 
-class ReplayHandler(Handler):
-    """Knows which of the events that were last passed to `expect` were acknowledged."""
-
-    def __init__(self, handler: OnResult, mistakes: Mistakes, reader: str) -> None:
-        super().__init__(handler, mistakes, reader)
-        self._acknowledged: Collection[str] = ()
-
-    def expect(self, acknowledged: Collection[str]) -> None:
-        """Take the ids of those next events that were acknowledged."""
-        self._acknowledged = acknowledged
-
-    def split(self, events: Sequence[Event]) -> list[list[Event]]:
-        """Acknowledged events share no call with others, because `invoke` treats a whole call as one or the other."""
-        calls = []
-        for _, run in groupby(events, lambda event: event.event_id in self._acknowledged):
-            calls += super().split(list(run))
-        return calls
-
-    def _is_replay_of(self, events: Sequence[Event]) -> bool:
-        return any(event.event_id in self._acknowledged for event in events)
-
-    async def invoke(self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope]) -> None:
-        """Call the function. If it has had this result before, the tasks that it submits without a key are held back.
-
-        Their keys are derived from the event, and Orbit may have run the same work already. A task with an explicit key
-        is sent as usual.
-        """
-        token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
-        try:
-            await super().invoke(transaction, events, waiting)
-        finally:
-            REPLAYED_TASK.reset(token)
-
-
 @asynccontextmanager
 async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission: Admission) -> AsyncIterator[Replay]:
     """Yield a Replay with its own connections, so that a receiver's deliveries do not wait behind it."""
     hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
     pool = partial(LanePool, settings.dsn, times=settings.lane_times, hosts=hosts, allowance=settings.allowance)
-    handler = None
-    if settings.handler is not None:
-        handler = ReplayHandler(settings.handler, settings.mistakes, settings.subscription_id)
-    for_store = admission.for_store | {"on_result": handler}
+    for_store = admission.for_store
+    handler = for_store["on_result"]
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
         pool(1, name="receiver-replay-aside") as side_lanes,  # a slow handler can occupy all of `lanes`
@@ -190,7 +149,7 @@ class Replay:
         side_lanes: LanePool,
         earlier_names: Sequence[str],
         *,
-        handler: ReplayHandler | None,
+        handler: Handler | None,
     ) -> None:
         self._handler = handler
         self._client = client
@@ -383,8 +342,8 @@ class Replay:
         else:
             ordered = _order_versions(events)
             acknowledged = await self._find_acknowledged([listed.entry for listed in events], source)
-            self._handler.expect(acknowledged)
-            await self._store_in_order(ordered)
+            with self._handler.replaying(acknowledged):
+                await self._store_in_order(ordered)
         if source is not ReplaySource.ACKNOWLEDGED:
             await self.adoption.acknowledge([listed.entry.event_id for listed in events])
 

@@ -138,8 +138,12 @@ class Admission:
 
     def begin(self, transaction: Transaction, events: Sequence[Event] = ()) -> list[BoundStatement]:
         """Have the fence checked before COMMIT, and return the queries for `judge`."""
-        settings = self._settings
         self._require_fence(transaction)
+        return self.queries_for(transaction, events)
+
+    def queries_for(self, transaction: Transaction, events: Sequence[Event]) -> list[BoundStatement]:
+        """Like `begin`, for a caller that has the fence checked itself."""
+        settings = self._settings
         if transaction.is_oceanbase and settings.handler is not None:
             transaction.check_last(partial(self.check_notes, transaction))
         queries = self._queries_for_notes()

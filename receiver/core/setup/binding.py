@@ -154,20 +154,17 @@ async def read_database_identity(lane: Lane | LanePool, settings: Settings) -> D
     return await lane.read(lambda tx: identify_database(tx, settings.scope), budget_s=state.CALL_TIMEOUT_S)
 
 
-async def check_binding(
-    client: OrbitClient | None, lane: Lane | LanePool, settings: ConsumeSettings
-) -> DatabaseIdentity:
+async def check_binding(client: OrbitClient, lane: Lane | LanePool, settings: ConsumeSettings) -> DatabaseIdentity:
     """Raise BindingRefused unless these settings may store the subscription's events. Changes nothing.
 
-    Without `client`, only the database is asked. Also raises OrbitError and NotCommitted.
+    Also raises OrbitError and NotCommitted.
     """
-    subscription = None if client is None else await client.get_subscription(settings.subscription_id)
+    subscription = await client.get_subscription(settings.subscription_id)
     database = await read_database_identity(lane, settings)
-    _require_match(None if subscription is None else _binding_of(subscription), database, settings)
+    _require_match(_binding_of(subscription), database, settings)
     if not settings.inbox_only:
         await _require_own_name(lane, settings)
-        if client is not None:
-            await _require_own_handler(client, lane, settings, subscription)
+        await _require_own_handler(client, lane, settings, subscription)
     return database
 
 
@@ -258,7 +255,7 @@ async def claim_handler(
 
 
 async def _require_own_handler(
-    client: OrbitClient, lane: Lane | LanePool, settings: ConsumeSettings, subscription: Subscription | None
+    client: OrbitClient, lane: Lane | LanePool, settings: ConsumeSettings, subscription: Subscription
 ) -> None:
     """Raise BindingRefused if `claim_handler` would. Changes nothing."""
     if settings.handler is None:

@@ -4,9 +4,12 @@ import os
 
 import pytest
 
+from orbit.mysql.dsn import DSN
+from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import App, outbox
+from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.outbox.replayed import UNCHECKED, UNKNOWN_TO_ORBIT
 from receiver.outbox import progress
 from tests.support.database.admin import named_rows
@@ -81,6 +84,31 @@ async def test_an_unknown_task_waits_until_a_person_releases_it(application, run
     async with application.receiver(app):
         await application.all_submitted()
     assert await application.tasks() == sorted([first, new, "order"])
+
+
+@pytest.mark.parametrize("by_receiver", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_a_result_that_has_failed_in_a_replay_stays_a_replayed_one(
+    application, run, first, by_receiver, monkeypatch
+):
+    (replay,) = await run("replay --missing", mails="fails")
+    assert (replay.code, await states(application)) == (1, {})
+
+    if by_receiver:
+        monkeypatch.setenv("MAILS", "1 bonus")
+        (row,) = await application.sql("SELECT delivery_id, consumer_name, queue_id FROM receiver_quarantine")
+        async with (
+            Lane(DSN.parse(application.variables["ORBIT_RECEIVER_DSN"]), name="test") as lane,
+            application.receiver(app),
+        ):
+            await Quarantine(lane, consumer_name=row["consumer_name"], queue_id=row["queue_id"]).request_retry(
+                [row["delivery_id"]]
+            )
+            await application.until(**{first: "submitted"})
+    else:
+        await run("quarantine retry --all", mails="1 bonus")
+
+    assert await states(application) == {first: "submitted", "bonus-order": "refused"}
+    assert await application.tasks() == sorted([first, "order"])
 
 
 async def test_a_key_that_the_function_has_chosen_is_compared_too(application, run, first):

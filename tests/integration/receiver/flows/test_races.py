@@ -13,10 +13,10 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk import InvalidRequest
 from receiver import App
 from receiver.app.revoked import RevocationLookup, RevocationReader
+from receiver.core.handler.call import Handler
 from receiver.core.handler.mistakes import Mistakes
 from receiver.core.inbox.calls.run import HandlerCalls
 from receiver.core.inbox.unchecked import UncheckedStore
-from receiver.core.restore.replay import ReplayHandler
 from receiver.core.settings import DEFAULT_NAME
 from receiver.flows.decision import failure_key
 from receiver.flows.outcome import MemberReport, NewChord, TaskOutcome, build_result, step_from_row
@@ -184,14 +184,14 @@ async def test_a_task_that_a_replay_derives_is_only_in_doubt_if_its_last_member_
     keys, deriving, first = [], App(), make_event(handler="parent")
     deriving.on("parent")(derive)
     deriving.ignore(step.name)
-    handler = ReplayHandler(deriving, Mistakes(), "reader")
-    handler.expect({first.event_id})
-    await flows.store(first, handler=handler)
+    handler = Handler(deriving, Mistakes(), "reader")
+    with handler.replaying({first.event_id}):
+        await flows.store(first, handler=handler)
     await flows.check()
     assert [await flows.state(key) for key in keys] == [("refused", None), WAITS]
     second = await flows.event(keys[0])
-    handler.expect({second.event_id} if is_replayed else ())
-    await flows.store(second, handler=handler)
+    with handler.replaying({second.event_id} if is_replayed else ()):
+        await flows.store(second, handler=handler)
     assert await flows.state(keys[1]) == (state, "released")
 
 
@@ -207,11 +207,11 @@ async def test_a_batch_of_a_replay_may_only_wait_for_a_lost_key_on_behalf_of_a_r
     refused, following = [], App()
     following.on("parent", batch=True)(follow)
     events = {key: make_event(handler="parent", key=key) for key in order}
-    handler = ReplayHandler(following, Mistakes(), "reader")
-    handler.expect({events["replayed"].event_id})
+    handler = Handler(following, Mistakes(), "reader")
     store = UncheckedStore(flows.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=handler)
     deadline = asyncio.get_running_loop().time() + DEADLINE_S
-    await store.apply_batch(list(events.values()), deadline, HandlerCalls(handler, deadline))
+    with handler.replaying({events["replayed"].event_id}):
+        await store.apply_batch(list(events.values()), deadline, HandlerCalls(handler, deadline))
     assert (refused, await flows.state("after-replayed")) == (["new"], ("blocked", None))
 
 

@@ -89,11 +89,24 @@ async def test_a_discard_that_orbit_may_not_be_told_of_still_holds(shop, failed)
     assert (await shop.orders(), (await shop.status())["problems"]) == ({}, [])
 
 
+async def retry_without_report(shop, options):
+    """Leave what a command does that is killed before it tells Orbit."""
+    state = await state_in_orbit(shop)
+    await succeeds(shop, f"quarantine retry {options}")
+    await shop.change(f"state = '{state}', acked_at = NULL")
+
+
+async def test_no_result_is_stored_without_orbit(shop, failed):
+    await shop.tables.sql("DELETE FROM broken")
+    answer = await shop.run(f"quarantine retry {failed[1]}", shop.variables | NO_ORBIT)
+    assert (answer.code, await shop.orders()) == (1, {})
+
+
 @pytest.mark.long
 async def test_discarding_a_stored_result_has_it_acknowledged(shop, failed):
     _, delivery_id = failed
     await shop.tables.sql("DELETE FROM broken")
-    await succeeds(shop, f"quarantine retry {delivery_id}", shop.variables | NO_ORBIT)
+    await retry_without_report(shop, delivery_id)
     await succeeds(shop, f"quarantine discard {delivery_id}")
     assert await state_in_orbit(shop) == "ACKED"
 
@@ -108,15 +121,12 @@ async def test_another_receiver_cannot_give_up_an_acknowledged_result(shop, fail
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("has_died", [True, False], ids=["killed", "outage"])
-async def test_a_receiver_reports_what_a_retry_could_not(shop, failed, has_died):
+async def test_a_receiver_reports_what_a_retry_could_not(shop, failed):
     task_id, delivery_id = failed
-    await succeeds(shop, f"quarantine discard {delivery_id}", shop.variables if has_died else shop.narrow)
+    await succeeds(shop, f"quarantine discard {delivery_id}")
     await shop.tables.sql("DELETE FROM broken")
     backup = await back_up(shop)
-    await succeeds(shop, f"quarantine retry {delivery_id} --include-discarded", shop.variables | NO_ORBIT)
-    if has_died:  # it has then left no request
-        await shop.tables.sql("UPDATE receiver_quarantine SET discarded_at = UTC_TIMESTAMP()")
+    await retry_without_report(shop, f"{delivery_id} --include-discarded")
 
     async with shop.receiver():
         await eventually(
