@@ -6,6 +6,7 @@ commands/            what the core's commands do
 lazy                 imports a command's implementation only after its arguments were accepted
 sections             lists the commands under headings in the help
 options              the options that several commands have
+confirmation         asks before a command doubles or gives up rows
 running              init, migrate, make-key, demo, consume, work and dashboard
 reading              doctor, status, tasks, show, tail and verify
 repairing            bind, dismiss, prune, rebuild-view and replay

@@ -127,9 +127,7 @@ class Process:
             while not await self.is_outage_over():  # the check at the start fails, and a supervisor tries again
                 await asyncio.sleep(10)
             self.resume()
-            await _pause_in_outages(
-                self._queue.health, self._pause_or_resume, self._store, self, lambda: asyncio.sleep(0)
-            )
+            await _pause_in_outages(self._queue.health, self._pause_or_resume, self._store, self.is_outage_over)
 
     def _start(self, work):
         def check(task):

@@ -48,7 +48,7 @@ _NO_FACTORY: Final = (
     "join() takes what makes your sessions: a sessionmaker, a scoped_session, an async form of these, or a function"
 )
 _NEEDS_THREAD: Final = (
-    "a blocking session cannot join on the event loop: make your function a plain one, or pass an async_sessionmaker"
+    "a blocking session cannot join on the event loop: use a plain function, or pass an async_sessionmaker"
 )
 _NEEDS_ASYNC_WITH: Final = "an async session joins with `async with`, and a blocking one with `with`"
 _OTHER_DATABASE: Final = (
