@@ -300,6 +300,7 @@ def receiver(sh):
     sh("receiver reprocess --run again --handler shop:nothing --idempotent")
     sh("receiver reprocess --run some --handler shop:nothing --idempotent --type work --since 2020-01-01T00:00:00Z")
     sh("receiver reprocess --run broken --handler shop:absent --idempotent")
+    sql(INBOX, "DELETE FROM results")  # or the rebuild would ask, and 0.14.0 has no --yes
     sh("receiver reprocess --run rebuilt --handler shop:on_result --rebuild results")
     sh("receiver reprocess --run rebuilt --abandon")
     sh("receiver bind --take-outbox")
