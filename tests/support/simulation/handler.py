@@ -26,6 +26,9 @@ class Functions:
         self._history = history
         self.profile_of = Profiles().of
 
+    def _is_replayed(self, _event):
+        return False
+
     def function_for(self, event):
         result = self._history.results[event.event_id]
         if result.flaw is Flaw.UNKNOWN_TYPE:
