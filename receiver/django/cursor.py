@@ -33,7 +33,8 @@ class DjangoCursor(Cursor):
 
     def _send(self, statements: Sequence[Outgoing]) -> list[Result]:
         try:
-            results = super()._send(statements)
+            with self._peers.django_sending([statement.sql for statement in statements]):
+                results = super()._send(statements)
         except pymysql.Error as error:
             raise getattr(self._driver, type(error).__name__)(*error.args) from None
         # Outside of a handler, Django would have committed these by itself.

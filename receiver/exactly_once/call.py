@@ -5,6 +5,7 @@ In these functions, `function` is the user's, and `call` calls it with its argum
 
 from __future__ import annotations
 
+import logging
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial, wraps
@@ -22,6 +23,7 @@ from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.running.lock_advice import explain_with_lock
 from receiver.core.handler.sessions.joined_dbapi import EnclosingSavepoints
 from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS
+from receiver.core.handler.sql.guard import NotAllowed
 from receiver.core.orm.watch import checking_statements
 from receiver.core.settings import load_mistakes
 from receiver.django.installed import is_django_app_configured, is_django_set_up
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
     from receiver.core.orm.after_commit import WaitingCommit
 
 
+_log: Final = logging.getLogger("receiver.once")
 _OPEN_TX: Final[ContextVar[TaskTransaction | None]] = ContextVar("receiver_exactly_once_tx", default=None)
 
 
@@ -129,6 +132,8 @@ def _open_tx(choice: connections.Choice, passed: tuple[object, ...], *, is_async
         for commit in commits:
             _in_place_of_function(commit.announce_rollback, is_async=is_async)
         explain_with_lock(error)
+        if type(link.failure) is NotAllowed:  # its text is ours, but a worker only logs an exception's class
+            _log.error("exactly_once: %s", link.failure)
         # After a deadlock, a rollback to a savepoint fails too, and would hide the reason to repeat the call.
         if isinstance(link.failure, Exception) and choice.transaction.errno_of(link.failure) is not None:
             raise link.failure from None

@@ -25,7 +25,7 @@ from orbit.error_numbers import DEADLOCK
 from orbit.mysql.connection.application import READ_SERVER, Server
 from receiver.core.handler.checks.watch import STALE_READ
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE, JOIN, JOIN_INSTEAD
-from receiver.core.handler.sessions.joined_dbapi import Peers
+from receiver.core.handler.sessions.peers import Peers
 from receiver.core.handler.sql.dbapi import OPEN_SAVEPOINTS, enter_savepoints, is_own_query
 from receiver.core.handler.sql.guard import NotAllowed, Savepoint, StatementGuard
 from receiver.core.handler.sql.timestamps import COLUMNS, MARK, MarkedStatement
@@ -68,7 +68,7 @@ class Link(PoolProxiedConnection):
         self.driver = driver
         self.application = server_of(connection)
         self.guard = StatementGuard(self.application.sql_mode)
-        self.peers = Peers()
+        self.peers = Peers(self)
         self.dbapi_connection = self.driver_connection = self
         self.failure: BaseException | None = None
         """The first reason why the call must not commit, even if the function has caught that exception."""
@@ -150,7 +150,8 @@ class Link(PoolProxiedConnection):
         if self.ended or (isinstance(cursor, LinkCursor) and cursor.link is self):
             return
         if sender.connection is self.real:  # Django's ORM
-            self.run(lambda: self._track(partial(self.guard.follow, sql)))
+            with self.peers.django_sending([sql]):
+                self.run(lambda: self._track(partial(self.guard.follow, sql)))
         elif is_write(sql):
             if not self._accepts_outside_writes and self._is_for_our_database(cursor, sql):
                 self.refuse(_OUTSIDE_WRITE)

@@ -33,9 +33,9 @@ from receiver.core.context.origin import Origin
 from receiver.core.handler.sessions.after_commit import wait_for_outcome
 from receiver.core.handler.sessions.autoflush import Autoflush
 from receiver.core.handler.sessions.engine import create_connection, create_engine, create_session
-from receiver.core.handler.sessions.joined_dbapi import Peers
 from receiver.core.handler.sessions.joined_handler import JoinedToHandler
 from receiver.core.handler.sessions.joining import Join, JoinBlock
+from receiver.core.handler.sessions.peers import Peers
 from receiver.core.handler.sql.dbapi import GuardedConnection
 from receiver.core.handler.sql.guard import NotAllowed
 from receiver.core.handler.sql.plain_text import PlainText, as_plain_text
@@ -99,7 +99,7 @@ class CallScope:
         self.task: asyncio.Task[Any] | None = None
         self.has_given_session = self.returned = self.succeeded = False
         self.joins: list[Join] = []
-        self.peers = Peers()
+        self.peers = Peers(self.dbapi)
         self.started_tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
         self.excuse_sessions: Callable[..., None] = lambda *_: None
         self.end_callbacks: list[Callable[[], object]] = []

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState
 from receiver import features
 from receiver.core.handler.call import Handler
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
     from receiver.core.inbox.store import Store
+
+_log: Final = get_logger(__name__)
 
 
 @asynccontextmanager
@@ -36,4 +39,6 @@ async def retrying(
     with handler.replaying({delivery.event_id for delivery in deliveries}):
         yield
     for feature in features.installed() if deliveries else ():
-        await feature.after_replay(client, lanes)
+        held, _ = await feature.after_replay(client, lanes)
+        if held:
+            _log.error("replayed tasks wait for a person", count=held, command="receiver status")

@@ -10,7 +10,6 @@ fails the event. To spare a session which has only read, its savepoint moves alo
 
 from __future__ import annotations
 
-import re
 from abc import ABC, abstractmethod
 from contextlib import contextmanager
 from itertools import count
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
     from receiver.core.handler.sessions.joined_call import SharedConnection
+    from receiver.core.handler.sessions.peers import Peers
 
 _UNDOES_OTHERS: Final = (
     "the rollback of a joined session would also undo what was written beside it: commit or roll back the session"
@@ -38,14 +38,9 @@ _SEES_OTHERS: Final = (
     "another session or connection has uncommitted rows, which this one would see inside the shared transaction:"
     " let this code use that session or its connection(), or commit it first"
 )
-_SHARES_VARIABLES: Final = (
-    "your code uses @variables, which two open connections would share inside the shared transaction: let the"
-    " second place use the first one's session or its connection(), or commit that session first"
-)
 _NOT_SERIALIZABLE: Final = (
     "the shared transaction has begun, and cannot become SERIALIZABLE: lock what you read with FOR UPDATE"
 )
-_USER_VARIABLE: Final = re.compile(r"(?<!@)@(?!@)")
 
 _numbers: Final = count(1)
 
@@ -64,17 +59,6 @@ class EnclosingSavepoints:
     def have_ended(self) -> bool:
         """Whether MySQL has dropped the savepoints that were set inside of them."""
         return self.were_rolled_back or any(outer.released for outer in self._rollbacks)
-
-
-class Peers:
-    """The joined connections of a call that are not closed, and the one that has sent last."""
-
-    def __init__(self) -> None:
-        self.open: set[JoinedConnection] = set()
-        self.last_sender: JoinedConnection | None = None
-        self.use_variables = False
-        self.have_committed_rows = False
-        """Whether the code, also through Django, expects other connections to see rows that it has written."""
 
 
 class _Mark(NamedTuple):
@@ -155,7 +139,8 @@ class JoinedConnection(PoolProxiedConnection, ABC):
         self.release_savepoint(name)
 
     def commit(self) -> None:
-        self._peers.have_committed_rows |= self._has_changed_rows
+        if self._has_changed_rows:
+            self._peers.note_commit()
         self._end()
 
     def rollback(self) -> None:
@@ -227,12 +212,9 @@ class JoinedConnection(PoolProxiedConnection, ABC):
         self._peers.last_sender = self
         self._has_changed_rows = mark.had_changed_rows
 
-    def _uses_variable(self, sql: str) -> bool:
-        return "@" in sql and _USER_VARIABLE.search(self._dbapi.guard.mask(sql)) is not None
-
     def leaves_out(self, sql: str) -> bool:
         """Whether it is a pool listener's SET of session variables, whose values `engine_settings` compares instead."""
-        is_setting = self.is_in_pool_listener and first_word(sql) == "SET" and not self._uses_variable(sql)
+        is_setting = self.is_in_pool_listener and first_word(sql) == "SET" and not self._peers.uses_variable(sql)
         self.has_left_settings_out |= is_setting
         return is_setting
 
@@ -244,9 +226,7 @@ class JoinedConnection(PoolProxiedConnection, ABC):
     def sending(self, statements: Sequence[str]) -> Iterator[Callable[[int], None]]:
         """Yield a function that takes the number of affected rows."""
         self._begin()
-        self._peers.use_variables |= any(map(self._uses_variable, statements))
-        if self._peers.use_variables and len(self._peers.open) > 1 and not is_own_query():
-            self._dbapi.refuse(_SHARES_VARIABLES)
+        self._peers.check_joined(statements)
         writes = any(map(is_write, statements))
 
         def note_affected(rows: int) -> None:

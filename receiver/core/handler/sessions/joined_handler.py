@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from receiver.core.handler.sessions.joined_dbapi import JoinedConnection, Peers
+from receiver.core.handler.sessions.joined_dbapi import JoinedConnection
+from receiver.core.handler.sessions.peers import Peers
 from receiver.core.handler.sql import errors
 from receiver.core.handler.sql.cursor import Cursor, class_like
 from receiver.core.handler.sql.guard import NotAllowed

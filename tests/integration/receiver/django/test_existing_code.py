@@ -25,9 +25,11 @@ async def run(receiver, lane):
 
 async def test_each_function_is_stored_or_refused(receiver, run):
     ends = await run()
-    assert await notes(receiver) == {"durable", "usable: True", "7"}
+    assert await notes(receiver) == {"durable", "usable: True", "7", "beside"}
     assert "save the rows that others refer to first" in ends["without_constraints"]
     assert "has no thread_id" in ends["uses_the_driver"]
+    assert "would also undo" in ends["commits_in_a_block_that_rolls_back"]
+    assert "@variables" in ends["writes_after_a_variable"]
     assert "cannot see" in ends["reads_in_a_thread"]
 
 
