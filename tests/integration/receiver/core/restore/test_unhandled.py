@@ -167,7 +167,8 @@ async def test_a_pruned_result_is_fetched_from_orbit(shop):
 async def test_after_reprocessing_a_replay_needs_consent(shop):
     (task_id,) = await unhandled(shop, "fine")
     handler = shop.variables["RECEIVER_HANDLER"]
-    await succeeds(shop, f"reprocess --run fill --handler {handler} --rebuild orders", without_handler(shop))
+    as_admin = without_handler(shop) | {"ORBIT_RECEIVER_DSN": shop.tables.dsns.admin.render()}
+    await succeeds(shop, f"reprocess --run fill --handler {handler} --rebuild orders", as_admin)
 
     answer = await shop.run("replay --unhandled")
 
