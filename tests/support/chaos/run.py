@@ -15,8 +15,12 @@ import pymysql
 from msgspec import UNSET, Raw
 from sqlalchemy.exc import DBAPIError
 
+from orbit.mysql.lane import Lane
 from orbit.protocol.http.tasks import Resolution, ResolveTask, TaskState
 from orbit.sdk import OrbitClient
+from receiver.core.records.outbox.replayed import is_held
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.records.outbox.states import RowState
 from tests.support.chaos import hostages, look, shop, submissions
 from tests.support.chaos.checker import ended_by_itself, violations
 from tests.support.chaos.faults import CATALOGUE
@@ -342,6 +346,7 @@ async def _drain(run: Run, world: World) -> None:
         async with asyncio.timeout(DRAIN_S) as limit:
             while True:
                 look_began = time.monotonic()
+                await release_held_tasks(world.receiver_dsn, world.queue_id)
                 # In this order: each result in the snapshot has left its next task in the outbox, or in Orbit.
                 now = await _snapshot(world)
                 unsubmitted = await asyncio.to_thread(look.unsubmitted, world.receiver_dsn)
@@ -357,6 +362,14 @@ async def _drain(run: Run, world: World) -> None:
                     limit.reschedule(asyncio.get_running_loop().time() + DRAIN_S)
                 # A look reads all rows, in the process that also serves the proxies. Leave them most of its time.
                 await asyncio.sleep(max(0.5, 3 * (time.monotonic() - look_began)))
+
+
+async def release_held_tasks(dsn: DSN, queue_id: str) -> None:
+    """Do as an operator is told to if a restore has lost a follow-up task before it was sent. A replay holds those."""
+    async with Lane(dsn, name="operator") as lane:
+        outbox = Outbox(lane, queue_id)
+        async for page in outbox.pages(RowState.REFUSED):
+            await outbox.retry([entry for entry in page if is_held(entry.reason)])
 
 
 async def end_receivers(run: Run, world: World, also_allowed: Collection[int] = ()) -> None:
