@@ -43,6 +43,7 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # The tests are bound by CPU, and each pytest process has its own MySQL. Four keep two cores busy while some wait.
 # A session that does not use these may run beside another one (`allow_parallel`).
 FOUR_PROCESSES = "--numprocesses=4"
+RANDOM_FAULTS = "tests/faults/random"
 IN_CI = "medium or not long"
 
 
@@ -327,9 +328,15 @@ def long_share(session: nox.Session) -> None:
 
 @nox.session(python=OLDEST_PYTHON, requires=["python({python})"])
 def tests(session: nox.Session) -> None:
-    """Run the tests of all three sizes with the oldest Python, except the long ones that `core` has."""
+    """Run the tests of all three sizes with the oldest Python, except those of `chaos` and the long ones of `core`."""
     install_locked(session, "mysqlclient")  # some long tests try both of Django's drivers
-    pytest(session, FOUR_PROCESSES, "-m", "medium or not (long and core_alone)")
+    pytest(session, FOUR_PROCESSES, "-m", "medium or not (long and core_alone)", f"--ignore={RANDOM_FAULTS}")
+
+
+@nox.session(python=False)
+def chaos(session: nox.Session) -> None:
+    """Run the tests with random faults one at a time. Each has enough processes for two cores, and loads by the clock."""
+    pytest(session, RANDOM_FAULTS)
 
 
 @nox.session(python=False, default=False)

@@ -8,6 +8,7 @@ import random
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Final
 
+from receiver.core.records.outbox.replayed import DOUBTFUL_ARGUMENTS
 from tests.support.chaos.flows.plans import Quirk, step_of
 from tests.support.database.admin import sql
 from tests.support.processes.forked import python
@@ -57,9 +58,13 @@ class Person:
             await process.communicate()
             self.done[decision] += len(ids) * (process.returncode == 0)
         # A replay sets aside the tasks that Orbit does not know. No step's key depends on an order, so none has run.
-        refused = await sql(world.receiver_dsn, "SELECT 1 FROM receiver_outbox WHERE state = 'refused'")
+        # It also holds reruns whose arguments are in doubt, which `--all` skips. Steps only pass their names along.
+        refused = await sql(
+            world.receiver_dsn, "SELECT operation_key, reason FROM receiver_outbox WHERE state = 'refused'"
+        )
         if refused and world.separate:
-            answer = await ran.one("outbox", "retry", "--all", variables=world.variables)
+            in_doubt = [key for key, reason in refused if reason.endswith(DOUBTFUL_ARGUMENTS)]
+            answer = await ran.one("outbox", "retry", *(in_doubt or ["--all"]), variables=world.variables)
             self.done["sent_after_replay"] += len(refused) * (answer.code == 0)
             return True
         return bool(decided)
