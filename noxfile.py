@@ -335,7 +335,7 @@ def tests(session: nox.Session) -> None:
 
 @nox.session(python=False)
 def chaos(session: nox.Session) -> None:
-    """Run the tests with random faults one at a time. Each has enough processes for two cores, and loads by the clock."""
+    """Run the tests with random faults one at a time. Each fills two cores, and adds load by the clock."""
     pytest(session, RANDOM_FAULTS)
 
 
