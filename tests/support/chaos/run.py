@@ -189,6 +189,8 @@ async def _everything(run: Run, handlers: Handlers, world: World, families: Fami
                 await _calm(run, world)
             catalogue = {**CATALOGUE, **submissions.CATALOGUE, **hostages.CATALOGUE}
             await asyncio.gather(*(cause(run, world, one, catalogue) for one in run.planned))
+            if world.release is not None:
+                await _leave_results_to_new_receiver(world)
             run.say("all faults are over; waiting until everything has come to rest")
             run.over = True
             await asyncio.gather(*producing)
@@ -222,6 +224,19 @@ async def _everything(run: Run, handlers: Handlers, world: World, families: Fami
         run.violations |= violations(run.history)
         await _account(run, direct[0], attempts)
         await count_work(run, world, world.platform_dsn, [call.worker for call in run.history.calls])
+
+
+async def _leave_results_to_new_receiver(world: World) -> None:
+    """It stands by while a receiver of the release holds results. So stop those for a while, as a deploy does."""
+    new, *old = world.members
+    for member in old:
+        process = await member.consuming()
+        member.may_start.clear()
+        process.send(signal.SIGTERM)
+        await member.ended(process)
+    await new.storing()
+    for member in old:
+        member.may_start.set()
 
 
 async def count_work(run: Run, world: World, platform: DSN, workers: list[int], *, prefix: str = "") -> None:
