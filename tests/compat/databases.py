@@ -9,7 +9,7 @@ from orbit.sandbox import PLATFORM_PRIVILEGES
 
 
 def new_database(mysql):
-    return mysql.create_account(mysql.create_database("compat"), PLATFORM_PRIVILEGES)
+    return mysql.create_account(mysql.create_database("compat"), [*PLATFORM_PRIVILEGES, "TRIGGER"])  # for rebuilds
 
 
 def database_for_embedded(mysql):
