@@ -1,7 +1,7 @@
 """What SHOW GRANTS says about the session's account. It is the only source that includes the active roles.
 
-A grant can name its database by a pattern, as for LIKE. MySQL only uses one of those that match, and prefers a name
-without wildcards.
+A grant can name its database by a pattern, as for LIKE. MySQL only uses one of those that match, and does not say
+which.
 """
 
 from __future__ import annotations
@@ -54,8 +54,6 @@ class Account:
         if globally and not any(grant.is_revoked for grant in globally):
             return True
         used = self._of_database()
-        if exact := [grant for grant in used if grant.database == self._exact_name]:
-            return any(grant.has(privilege) for grant in exact)
         patterns = {grant.database for grant in used}
         return bool(patterns) and patterns == {grant.database for grant in used if grant.has(privilege)}
 
@@ -65,22 +63,13 @@ class Account:
         return any(grant.has(privilege) for grant in granted)
 
     def grant(self, privileges: str) -> str:
-        """Return the statement that adds these privileges on the whole database, and hides none that it has."""
-        existing = self._of_database()
-        names = {grant.database for grant in existing}
-        wanted, name = privileges.split(", "), self.database
-        if self._exact_name in names:
-            name = self._exact_name
-        elif names - {name}:  # a grant with the exact name takes the place of the patterns
-            name = self._exact_name
-            wanted += [privilege for grant in existing for privilege in grant.privileges if privilege != "USAGE"]
-        user, _, host = self.name.rpartition("@")
-        listed = _ALL if _ALL in wanted else ", ".join(dict.fromkeys(wanted))
-        return f"GRANT {listed} ON {_quote(name)}.* TO {_quote(user)}@{_quote(host)}"
+        """Return the SQL that adds these privileges on the whole database.
 
-    @property
-    def _exact_name(self) -> str:
-        return re.sub(r"([\\_%])", r"\\\1", self.database) if self._has_patterns else self.database
+        It repeats the names of the existing grants, because one with another name would hide those, or be hidden.
+        """
+        user, _, host = self.name.rpartition("@")
+        names = sorted({str(grant.database) for grant in self._of_database()}) or [self.database]
+        return "; ".join(f"GRANT {privileges} ON {_quote(name)}.* TO {_quote(user)}@{_quote(host)}" for name in names)
 
     def _of_database(self) -> list[_Grant]:
         return [each for each in self._grants if each.database and each.table is None and not each.is_revoked]
