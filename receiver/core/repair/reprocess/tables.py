@@ -32,7 +32,7 @@ def find_blind_spot(account: Account) -> str | None:
         return None
     return (
         "MySQL hides triggers and foreign keys from an account without SELECT and TRIGGER on the whole database. Use"
-        f" the account of your migrations, or as an administrator, run: {account.grant('SELECT, DELETE, TRIGGER')}"
+        f" an account that has them, or as an administrator, run: {account.grant('SELECT, DELETE, TRIGGER')}"
     )
 
 
