@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from orbit.sdk import OrbitClient
     from receiver.core.inbox.store import Store
 
-_log: Final = get_logger(__name__)
+_log: Final = get_logger("receiver.restore.replay")  # users' filters know this name
 
 
 @asynccontextmanager
