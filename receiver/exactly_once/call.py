@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from receiver.core.orm.after_commit import WaitingCommit
 
 
-_log: Final = logging.getLogger("receiver.once")
+_standard_log: Final = logging.getLogger("receiver.once")
 _OPEN_TX: Final[ContextVar[TaskTransaction | None]] = ContextVar("receiver_exactly_once_tx", default=None)
 
 
@@ -119,7 +119,7 @@ def _open_tx(choice: connections.Choice, passed: tuple[object, ...], *, is_async
     try:
         with ExitStack() as stack:
             stack.callback(OPEN_SAVEPOINTS.reset, OPEN_SAVEPOINTS.set(()))
-            stack.callback(link.end)
+            stack.callback(_end, link, choice)
             stack.callback(tx._release)  # noqa: SLF001 - hidden from users only
             stack.callback(_OPEN_TX.reset, _OPEN_TX.set(tx))
             stack.enter_context(checking_statements(link.check_statement))
@@ -133,7 +133,7 @@ def _open_tx(choice: connections.Choice, passed: tuple[object, ...], *, is_async
             _in_place_of_function(commit.announce_rollback, is_async=is_async)
         explain_with_lock(error)
         if type(link.failure) is NotAllowed:  # its text is ours, but a worker only logs an exception's class
-            _log.error("exactly_once: %s", link.failure)
+            _standard_log.error("exactly_once: %s", link.failure)
         # After a deadlock, a rollback to a savepoint fails too, and would hide the reason to repeat the call.
         if isinstance(link.failure, Exception) and choice.transaction.errno_of(link.failure) is not None:
             raise link.failure from None
@@ -141,6 +141,12 @@ def _open_tx(choice: connections.Choice, passed: tuple[object, ...], *, is_async
     for commit, enclosing in commits.items():
         announce = commit.announce_rollback if enclosing.were_rolled_back else commit.announce_commit
         choice.transaction.on_commit(partial(_in_place_of_function, announce, is_async=is_async))
+
+
+def _end(link: Link, choice: connections.Choice) -> None:
+    link.end()
+    if statements := link.guard.reset_statements():
+        choice.reset_later(link.real, statements)
 
 
 def _in_place_of_function(listeners: Callable[[], None], *, is_async: bool) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 import pymysql
 from pymysql.constants import CLIENT
@@ -34,16 +35,22 @@ _LOCK_TIMEOUT_S: Final = 50
 """MySQL's default, after which `once` looks for a frozen worker that holds its receipt."""
 _IDLE_CONNECTIONS: Final = 8
 
+_due_resets: Final[WeakKeyDictionary[Any, list[str]]] = WeakKeyDictionary()
+
 
 class Choice(NamedTuple):
     """A transaction for `once`, and its driver's module.
 
     `connection` takes the arguments that `transaction` passes to its function, and returns the driver's connection.
+
+    `reset_later` takes that connection, and the statements that remove a call's @variables and named locks. They must
+    last until the COMMIT, but not reach the next task.
     """
 
     transaction: Transaction
     driver: Any
     connection: Callable[..., Any]
+    reset_later: Callable[[Any, list[str]], None]
 
 
 def choose(read_variables: Callable[[], Mapping[str, str]]) -> Choice:
@@ -53,7 +60,8 @@ def choose(read_variables: Callable[[], Mapping[str, str]]) -> Choice:
     dsn = _dsn_from(read_variables)
     if is_django_set_up() and (alias := _alias_for(dsn)) and (choice := _of_django(alias)):
         return choice
-    return Choice(SessionTransaction(_own_sessions(dsn, os.getpid())), pymysql, _connection_of_session)
+    transaction = SessionTransaction(_own_sessions(dsn, os.getpid()))
+    return Choice(transaction, pymysql, _connection_of_session, _due_resets.__setitem__)
 
 
 def check_database() -> None:
@@ -78,7 +86,12 @@ def _of_django(alias: str) -> Choice | None:
     django: Any = connections[alias]
     if django.vendor != "mysql":
         return None
-    return Choice(DjangoTransaction(django), django.Database, lambda: django.connection)
+
+    def expire(*_: object) -> None:
+        """Let Django replace it after the task. A reset would also remove what the application has set there."""
+        django.close_at = 0
+
+    return Choice(DjangoTransaction(django), django.Database, lambda: django.connection, expire)
 
 
 @lru_cache(maxsize=4)
@@ -112,6 +125,12 @@ def _own_sessions(dsn: DSN, _process_id: int) -> SessionSource:
         with connection.cursor() as cursor:
             cursor.execute(session.set_statement.decode())
             cursor.execute("SET wait_timeout = DEFAULT")  # a task can take its time between two statements
+
+    @event.listens_for(engine, "reset")
+    def remove_state_of_call(connection: Any, *_: object) -> None:
+        with connection.cursor() as cursor:
+            for statement in _due_resets.pop(connection, ()):
+                cursor.execute(statement)
 
     return SessionSource(sessionmaker(engine), _connection_of_session, defer_listeners=False)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
-from contextlib import closing, suppress
+from contextlib import closing
 from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
@@ -137,13 +137,9 @@ class Link(PoolProxiedConnection):
             self._is_sending_queued = False
 
     def end(self) -> None:
-        """Accept no more statements, and remove the call's @variables, because the next task gets this connection."""
+        """Accept no more statements."""
         with self._lock:
             self.ended = True
-            # An error means that the connection is lost, which `once` finds out too.
-            with suppress(self.driver.Error), closing(self.real.cursor()) as cursor:
-                for statement in self.guard.reset_statements():
-                    cursor.execute(statement)
 
     def check_statement(self, sender: Any, cursor: Any, sql: str) -> None:
         """See a statement that the function sends to any MySQL. `sender` is SQLAlchemy's or Django's connection."""

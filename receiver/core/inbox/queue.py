@@ -422,7 +422,7 @@ class InboxQueue:
             if entry.low_priority and not (entry.is_in_line or is_undecided):
                 self._pending.without_call.note_retry(has_succeeded=entry.sent)
             if isinstance(decision, TryAgain):
-                self._prepare_retry(entry, decision, failure)
+                self._prepare_retry(entry, decision, failure, conditions.now)
                 to_retry.append(entry)
             else:
                 final.setdefault((entry.caller, decision), []).append(entry)
@@ -433,8 +433,9 @@ class InboxQueue:
         self._give_up_waiting([entry for entry in to_retry if entry.caller.has_left])
 
     def _prepare_retry(
-        self, entry: Entry, decision: TryAgain, failure: CommitUnconfirmed | NotCommitted | None
+        self, entry: Entry, decision: TryAgain, failure: CommitUnconfirmed | NotCommitted | None, now: float
     ) -> None:
+        """A batch's entries share `now`, so that they are due together, and stay one batch."""
         entry.largest_batch = decision.largest_batch
         if decision.largest_batch == 1 and not entry.is_in_line:
             entry.low_priority = True
@@ -444,7 +445,7 @@ class InboxQueue:
         if failure is None:
             self.tally.alone_after_group += int(decision.largest_batch == 1)
         else:
-            entry.schedule(self.clock.now(), decision.delay_s)
+            entry.schedule(now, decision.delay_s)
             failures.log_retry(entry, failure, decision.delay_s)
 
     def _conclude(self, final: dict[tuple[Caller, FinalDecision], list[Entry]]) -> None:

@@ -7,7 +7,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from celery import Task
-from django.db import connections, models
+from django.db import connections, models, transaction
+from django.db.backends.signals import connection_created
+from django.db.models.expressions import RawSQL
 
 from tests.support.django_celery.tasks import app, note
 
@@ -65,3 +67,22 @@ def stray(word):
             write_through_second_connection(word)
     else:
         write_through_second_connection(word)
+
+
+def keep_with_actor(connection, **_):
+    """What CONN_MAX_AGE=None and an init_command would do."""
+    connection.close_at = None
+    with connection.cursor() as cursor:
+        cursor.execute("SET @actor = 'shop'")
+
+
+connection_created.connect(keep_with_actor)
+
+
+@app.task(name="sign", exactly_once=True)
+def sign(word, tx=None):
+    """Read the connection's @variable, or replace it."""
+    if word == "as another":
+        tx.execute("SET @actor = 'another'")
+    tx.execute("INSERT INTO entries (word, way) VALUES (:word, @actor)", {"word": word})
+    transaction.on_commit(lambda: Entry.objects.create(word=word, way=RawSQL("IFNULL(@actor, 'nobody')", ())))

@@ -56,3 +56,9 @@ async def test_a_write_through_a_second_connection_is_refused(site, word):
     state, error, ways = await run(site, "stray", word)
     assert (state, ways) == ("FAILURE", [])
     assert (error["exc_type"], "another connection" in str(error["exc_message"])) == ("NotAllowed", True)
+
+
+async def test_a_variable_of_the_application_stays_and_one_of_a_task_does_not_reach_the_next(site):
+    assert (await run(site, "sign", "as another"))[2] == ["another", "another"]
+    for word in ("first", "second", "third"):  # so that the same child gets one
+        assert (await run(site, "sign", word))[2] == ["shop", "shop"]

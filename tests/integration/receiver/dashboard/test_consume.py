@@ -58,7 +58,7 @@ def failing(tmp_path, node, receiver, platform_dsn):
         variables = receiver_variables(
             tmp_path, url=node.base_url, credentials=narrow, dsn=receiver.dsns.admin, subscription_id=subscription_id
         )
-        variables["RECEIVER_HANDLER"] = "tests.support.receiver.money:on_result"
+        variables["RECEIVER_HANDLER"] = "tests.support.receiver.money_without_probes:on_result"
         variables["RECEIVER_PAGE_TOKEN"] = LOGIN["password"]
         options = ("--page", "127.0.0.1:0", "--page-buttons")
         async with ReceiverProcess("consume", *options, variables=variables) as process:

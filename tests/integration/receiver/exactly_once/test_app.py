@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from sqlalchemy import NullPool, create_engine, event, text
+from sqlalchemy import Engine, NullPool, create_engine, event, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
@@ -295,6 +295,22 @@ async def test_a_joined_engine_keeps_its_listeners(shop, sessions):
     await run(shop, function)
     await run(shop, lambda tx: tx.execute("INSERT INTO notes (task_key, said) VALUES ('', IFNULL(@actor, 'nobody'))"))
     assert await said(shop) == ["actor 7", "audit", "nobody"]
+
+
+async def test_a_named_lock_lasts_until_the_commit_and_no_longer(shop, sessions):
+    is_free, taken, seen = "SELECT IS_FREE_LOCK(DATABASE()) AS free", [], []
+
+    def look_before_commit(_):
+        if taken and not seen:
+            with sessions() as session:
+                seen.append(session.scalar(text(is_free)))
+
+    event.listen(Engine, "commit", look_before_commit)
+    try:
+        await run(shop, lambda tx: taken.extend(tx.fetch("SELECT GET_LOCK(DATABASE(), 0)")))
+    finally:
+        event.remove(Engine, "commit", look_before_commit)
+    assert (taken, seen, await shop.sql(is_free)) == ([(1,)], [0], [{"free": 1}])
 
 
 async def test_an_engine_with_other_settings_cannot_join(shop):
