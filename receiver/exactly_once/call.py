@@ -18,6 +18,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.runtime.variables import VARIABLES
 from orbit.sdk.runner.current import ATTEMPT
 from receiver.core.context.origin import ORIGIN
+from receiver.core.handler.checks.own_sessions import install_session_hooks
 from receiver.core.handler.checks.watch import install_hooks
 from receiver.core.handler.current import CURRENT_CALL
 from receiver.core.handler.running.lock_advice import explain_with_lock
@@ -28,6 +29,7 @@ from receiver.core.orm.watch import checking_statements
 from receiver.core.settings import load_mistakes
 from receiver.django.installed import is_django_app_configured, is_django_set_up
 from receiver.exactly_once import connections, first_value, previous_release, stale_arguments
+from receiver.exactly_once.left_rows import stopping_for_left_rows
 from receiver.exactly_once.link import Link
 from receiver.exactly_once.origins import origin_of
 from receiver.exactly_once.transaction import TaskTransaction, await_with_tx, call_with_tx
@@ -58,7 +60,10 @@ def call_once(function: Callable[..., Any], call: Callable[[Any], Any], *, is_as
     @wraps(function)
     def in_transaction(*passed: object) -> Any:
         origin.task_counters.clear()  # `once` repeats the call after a deadlock
-        with _open_tx(choice, passed, is_async=is_async) as tx:
+        with (
+            _open_tx(choice, passed, is_async=is_async) as tx,
+            stopping_for_left_rows(tx.connection.link, run),
+        ):
             stale_arguments.stop_if_stale(tx, run)
             previous_release.mark_as_committed(tx, run)
             value = async_to_sync(await_with_tx)(tx, call) if is_async else call_with_tx(tx, call)
@@ -116,6 +121,7 @@ def _open_tx(choice: connections.Choice, passed: tuple[object, ...], *, is_async
     commits: dict[WaitingCommit, EnclosingSavepoints] = {}
     tx = TaskTransaction(link, lambda commit: commits.setdefault(commit, EnclosingSavepoints()))
     install_hooks()
+    install_session_hooks()
     try:
         with ExitStack() as stack:
             stack.callback(OPEN_SAVEPOINTS.reset, OPEN_SAVEPOINTS.set(()))

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Engine
     from sqlalchemy.orm import Session
 
+    from receiver.core.handler.checks.own_sessions import OwnSessions
     from receiver.core.handler.sessions.joining import Join
     from receiver.core.orm.after_commit import CommitListeners
     from receiver.exactly_once.link import Link
@@ -24,8 +25,11 @@ _UNCOMMITTED: Final = "a joined session has changes that it has not committed: c
 class JoinedTask:
     """The task as a `JoinedCall`."""
 
-    def __init__(self, link: Link, engine: Engine, commit_listeners: CommitListeners) -> None:
+    def __init__(
+        self, link: Link, engine: Engine, commit_listeners: CommitListeners, own_sessions: OwnSessions
+    ) -> None:
         self.dbapi, self.sync_engine, self.commit_listeners = link, engine, commit_listeners
+        self._own_sessions = own_sessions
         self.joins: list[Join] = []
 
     def open_joined(self, isolation_level: str) -> JoinedConnection:
@@ -34,6 +38,7 @@ class JoinedTask:
     def before_closing(self, sessions: Sequence[Session], *, has_raised: bool) -> None:
         if not has_raised and any(map(self._is_uncommitted, sessions)):
             self.dbapi.fail_with(_UNCOMMITTED)
+        self._own_sessions.forget(*sessions)
 
     def _is_uncommitted(self, session: Session) -> bool:
         return has_changes(session) or any(join.has_uncommitted_rows(session) for join in self.joins)

@@ -76,7 +76,7 @@ class Link(PoolProxiedConnection):
         self._queued: deque[Callable[[], object]] = deque()
         self.real = connection
         """The driver's own connection."""
-        self._is_async, self._accepts_outside_writes = is_async, accepts_outside_writes
+        self._is_async, self.accepts_outside_writes = is_async, accepts_outside_writes
         self._lock = threading.RLock()
         self._is_sending_queued = False
         self._info: dict[Any, Any] = {}
@@ -118,6 +118,11 @@ class Link(PoolProxiedConnection):
 
         return await_only(sync_to_async(in_order)()) if self._is_async and in_greenlet() else in_order()
 
+    def run_alone(self, statement: Callable[[], T]) -> T:
+        """The same without the queued statements, which a failed call leaves unsent. This blocks."""
+        with self._lock:
+            return statement()
+
     def queue(self, write: Callable[[], object]) -> None:
         """Run it before the next statement, inside the savepoints that are around the caller now."""
         self.guard.note_write(OPEN_SAVEPOINTS.get())
@@ -149,7 +154,7 @@ class Link(PoolProxiedConnection):
             with self.peers.django_sending([sql]):
                 self.run(lambda: self._track(partial(self.guard.follow, sql)))
         elif is_write(sql):
-            if not self._accepts_outside_writes and self._is_for_our_database(cursor, sql):
+            if not self.accepts_outside_writes and self._is_for_our_database(cursor, sql):
                 self.refuse(_OUTSIDE_WRITE)
         elif self.peers.have_committed_rows and not is_own_query() and self._is_for_our_database(cursor, sql):
             self.refuse(STALE_READ)

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Mapping
 from copy import deepcopy
 from functools import cached_property, partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from asgiref.sync import sync_to_async
+from greenlet import getcurrent
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
+from orbit.runtime.exceptions import line_among
+from receiver.core.handler.checks.background_work import stack_lines
+from receiver.core.handler.checks.own_sessions import OwnSessions
 from receiver.core.handler.sessions.autoflush import autoflush, has_changes
 from receiver.core.handler.sessions.joining import JoinBlock
 from receiver.core.handler.sql.statements import Parameters, execute_statement, fetch_rows, queue_statement
@@ -33,6 +39,7 @@ T = TypeVar("T")
 _NO_PARAMETERS: Final[Mapping[str, Any]] = MappingProxyType({})
 _FLUSH_FIRST: Final = "execute_later() cannot wait for a session's flush: await the flush first, or use execute()"
 _NOT_AWAITED: Final = "a method of `tx` was called without await"
+_AT_RETURN: Final = "the end of the task"
 
 
 class TaskTransaction:
@@ -44,7 +51,8 @@ class TaskTransaction:
         self._joined_listeners = CommitListeners(on_commit, link.fail_with)
         self._own_listeners = CommitListeners(on_commit, link.fail_with)
         self.connection = TaskConnection(link)
-        self._call = JoinedTask(link, self.connection.engine, self._joined_listeners)
+        self._own_sessions = OwnSessions(link.application, _find_user_line)
+        self._call = JoinedTask(link, self.connection.engine, self._joined_listeners, self._own_sessions)
 
     @cached_property
     def session(self) -> Session:
@@ -79,6 +87,10 @@ class TaskTransaction:
             self._own_listeners.watch(self.session)
             Session.commit(self.session)  # this flushes and calls the listeners, but sends no COMMIT
             self.session.expunge_all()
+
+    def _refuse_unwritten(self) -> None:
+        if reason := self._own_sessions.refusal:
+            self._link.refuse(reason)
 
     def _release(self) -> None:
         self._joined_listeners.release()
@@ -150,17 +162,32 @@ def _is_unstarted(coroutine: Coroutine[Any, Any, Any]) -> bool:
     return inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
 
 
+def _find_user_line() -> str:
+    """An async session is closed in a greenlet, whose stack lacks the caller."""
+    of_parent = stack_lines(getattr(getcurrent().parent, "gr_frame", None))
+    return line_among([*of_parent, *stack_lines(sys._getframe())])
+
+
 def call_with_tx(tx: TaskTransaction, call: Callable[[Any], T]) -> T:
     """Call a plain function, and write what it has left."""
-    value = call(tx)
-    tx._finish()
+    with tx._own_sessions as sessions:
+        value = call(tx)
+        tx._finish()
+        for session in sessions.find_changed():
+            sessions.examine(session, _AT_RETURN)
+    tx._refuse_unwritten()
     return value
 
 
 async def await_with_tx(tx: TaskTransaction, call: Callable[[Any], Any]) -> Any:
     """The same for an async function. Safe to cancel."""
     async_tx = AsyncTaskTransaction(tx)
-    value = await call(async_tx)
-    async_tx._refuse_unawaited()
-    await greenlet_spawn(tx._link.run, tx._finish)
+    with tx._own_sessions as sessions:
+        value = await call(async_tx)
+        async_tx._refuse_unawaited()
+        await greenlet_spawn(tx._link.run, tx._finish)
+        for session in sessions.find_changed():
+            examine = partial(sessions.examine, session, _AT_RETURN)
+            await (greenlet_spawn(examine) if sessions.needs_event_loop(session) else sync_to_async(examine)())
+    tx._refuse_unwritten()
     return value

@@ -49,7 +49,8 @@ from receiver.core.context.origin import ORIGIN, REPLAYED_TASK, NotDerivable, Or
 from receiver.core.handler.batching import CallRecorder
 from receiver.core.handler.checks.awaits import collect_unawaited_coroutines
 from receiver.core.handler.checks.left_tasks import refuse_left_tasks
-from receiver.core.handler.checks.unwritten import OwnSessions, install_session_hooks
+from receiver.core.handler.checks.own_sessions import install_session_hooks
+from receiver.core.handler.checks.unwritten import HandlerSessions
 from receiver.core.handler.checks.watch import install_hooks, report_late_write
 from receiver.core.handler.current import AFTER_CALL_HOOKS, BEFORE_CALL_HOOKS, CURRENT_CALL
 from receiver.core.handler.function import UserFunction, why_not_a_handler
@@ -288,7 +289,7 @@ async def _run_in_own_task(
         try:
             for prepare in BEFORE_CALL_HOOKS:
                 await prepare(call, waiting)
-            with tracing.within_storage(events[0]), OwnSessions(call) as own_sessions:
+            with tracing.within_storage(events[0]), HandlerSessions(call) as own_sessions:
                 await invoke.run(function, call, list(events))
                 await call.prepare()
                 await own_sessions.check(function)

@@ -36,6 +36,10 @@ _MEANINGS: Final = {
         "A replay has given this task, or possibly an earlier step, other values than before, so its arguments may name"
         " another row. It has not run. If they are still right, retry it. Otherwise, resolve it, and send a new task."
     ),
+    "RowsNotRolledBack": (
+        "It has written a table without rollback, such as MyISAM's, and only those rows have stayed. Undo them, convert"
+        " the table to InnoDB, and retry the task."
+    ),
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
     "SIGKILL": "Its process was killed, usually for lack of memory.",
 }

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from sqlalchemy import Engine, NullPool, create_engine, event, text
+from sqlalchemy import Engine, NullPool, Pool, create_engine, event, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
@@ -438,3 +438,74 @@ async def test_a_later_statement_that_matches_nothing_fails_the_task(shop):
     with pytest.raises(LookupError):
         await run(shop, function)
     assert await said(shop) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_closed"),
+    [("plain", True), ("plain", False), ("async", True), ("async", False), ("plain in async", False)],
+)
+async def test_unflushed_changes_of_another_session_are_not_lost_in_silence(shop, sessions, kind, is_closed):
+    engine = create_async_engine(engine_of(shop.run_dsn).url.set(drivername="mysql+aiomysql"), poolclass=NullPool)
+
+    def forget_to_commit():
+        (session := sessions()).add(Note(said="lost"))
+        if is_closed:
+            session.close()
+
+    def plain(tx):
+        tx.execute(NOTE, {"said": "tx"})
+        forget_to_commit()
+
+    async def awaited(tx):
+        await tx.execute(NOTE, {"said": "tx"})
+        if kind == "plain in async":
+            return forget_to_commit()
+        (session := async_sessionmaker(engine)()).add(Note(said="lost"))
+        return await session.close() if is_closed else None
+
+    with pytest.raises(NotAllowed, match="unwritten changes"):
+        await run(shop, plain if kind == "plain" else awaited)
+    assert await said(shop) == []
+
+
+async def test_a_session_may_drop_its_changes_on_purpose(shop, sessions):
+    def function(tx):
+        with sessions() as session:
+            session.add(Note(said="rolled back"))
+            session.rollback()
+        with suppress(LookupError), tx.join(sessions) as session:
+            session.add(Note(said="raised"))
+            raise LookupError
+        tx.session.add(Note(said="kept"))
+
+    await run(shop, function)
+    assert await said(shop) == ["kept"]
+
+
+@pytest.mark.parametrize("then", ["returns", "raises"])
+async def test_a_write_without_rollback_stops_the_task(shop, receiver, then):
+    await shop.sql("CREATE TABLE lasting (said TEXT) ENGINE = MyISAM")
+    await shop.sql("CREATE TRIGGER copies AFTER INSERT ON notes FOR EACH ROW INSERT INTO lasting VALUES (NEW.said)")
+
+    def without_binary_log(connection, *_):
+        """A server with GTIDs refuses such a write, unless it is not logged."""
+        with connection.cursor() as cursor:
+            cursor.execute("SET sql_log_bin = 0")
+
+    def function(tx):
+        tx.execute(NOTE, {"said": "once"})
+        if then == "raises":
+            raise ConnectionError
+
+    app = App()
+    await shop.commit(app.task("task", exactly_once=True, retry_on=(ConnectionError,))(function).statement())
+    event.listen(Pool, "connect", without_binary_log)
+    try:
+        (end,) = await run_tasks(app, dsn=receiver.dsns.admin.render(), raise_errors=False)
+    finally:
+        event.remove(Pool, "connect", without_binary_log)
+        left = await shop.sql("SELECT * FROM lasting")
+        await shop.sql("DROP TRIGGER copies")
+        await shop.sql("DROP TABLE lasting")
+    assert (end.state, end.result_as(dict)["exception"]) == ("FAILED", "RowsNotRolledBack")
+    assert (left, await said(shop)) == ([{"said": "once"}], [])
