@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from sqlalchemy.orm import InstanceState, Mapper, SessionTransaction
 
-    from orbit.mysql.connection.application import Server
+    from orbit.mysql.connection.application import Application, Server
 
 _OWN_SESSIONS: Final[ContextVar[OwnSessions]] = ContextVar("receiver_own_sessions")
 
@@ -46,7 +46,7 @@ class OwnSessions:
     `find_line` returns the user's line that is running.
     """
 
-    def __init__(self, server: Server, find_line: Callable[[], str]) -> None:
+    def __init__(self, server: Application | Server, find_line: Callable[[], str]) -> None:
         self._server, self._find_line = server, find_line
         self.is_following = False
         self._open: dict[Session, BaseException | None] = {}
