@@ -1,4 +1,4 @@
-"""Warn of settings that have no effect, and refuse a retention of None that would remove tasks."""
+"""Warn of settings that have no effect, and refuse a retention that would remove tasks too early."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.runtime.logs import get_logger
 from orbit.sdk.errors import InvalidConfiguration
 from receiver import features
-from receiver.core.config.retention import refuse_empty_setting
+from receiver.core.config.retention import refuse_empty_setting, refuse_short_period
 from receiver.core.setup.misspelt import IgnoredSetting, find_ignored
 
 if TYPE_CHECKING:
@@ -36,5 +36,6 @@ def warn_of_ignored_settings(handler: object) -> None:
 
 
 def check_retention_setting(settings: ConsumeSettings) -> None:
-    """Raise SettingsError if a worker would remove tasks that Django's settings may mean to keep."""
+    """Raise SettingsError if a worker would remove tasks that Django's settings may mean to keep, or too early."""
     refuse_empty_setting(_project_settings(), settings.chosen_retention, embedded=settings.embedded)
+    refuse_short_period(settings.retention, embedded=settings.embedded)

@@ -13,6 +13,8 @@ MESSAGES_VARIABLE: Final = "RECEIVER_MESSAGE_RETENTION"
 
 _SHORTEST: Final = timedelta(seconds=1)
 _LONGEST: Final = timedelta(days=36_500)
+SHORTEST_IF_SEPARATE: Final = timedelta(days=1)
+"""A restore can bring back a waiting row whose task Orbit has removed. The relay only asks about rows of this age."""
 _SHORTEST_FOR_MESSAGES: Final = timedelta(days=1)
 """If a message is deleted too early, its duplicate is applied again."""
 _FAILED_SEPARATOR: Final = re.compile(r",\s*failed\s*=")
@@ -59,6 +61,15 @@ def refuse_empty_setting(django_settings: object, chosen: object, *, embedded: b
             RETENTION_VARIABLE,
             'is None or empty, which can mean "keep all tasks" or "the default"; write "off" for the first,'
             ' or "7d,failed=30d" for the second',
+        )
+
+
+def refuse_short_period(retention: Retention | None, *, embedded: bool) -> None:
+    """Raise SettingsError if a restore of either database could repeat what retention has removed."""
+    if not embedded and retention is not None and retention.finished < SHORTEST_IF_SEPARATE:
+        raise SettingsError(
+            RETENTION_VARIABLE,
+            "must be at least 1d with a separate Orbit, because a restore could otherwise repeat the removed tasks",
         )
 
 

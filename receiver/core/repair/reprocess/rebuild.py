@@ -40,7 +40,7 @@ from receiver.core.restore.fence import Fence
 from receiver.core.setup.names import read_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
@@ -97,9 +97,9 @@ class Rebuild(ReprocessRun):
     async def _admit(self, tx: Transaction, position: Position, *, is_new: bool, dry_run: bool) -> None:
         if not position.emptied:
             await self._require_history(tx)
-            for table in await self._examine_tables(tx):
-                if table.has_rows:
-                    await _require_delete(tx, table.name)
+        tables = await self._examine_tables(tx)  # also after an interruption, in which a trigger may have been added
+        if not position.emptied:
+            await _require_delete(tx, [table.name for table in tables if table.has_rows])
         hold = await (self._read_hold(tx) if dry_run else self._lock_hold(tx))
         if not is_new:
             self._require_own(hold)
@@ -137,11 +137,10 @@ class Rebuild(ReprocessRun):
     async def _open(self, calls: HandlerCalls, tx: Transaction, position: Position) -> None:
         await self._require_history(tx)
         tables = await self._examine_tables(tx)
-        # Without an order, the tables refer to themselves or to each other, and all that do are emptied.
-        order = children_first(tables)
-        unfilled = [name for name in order or self._options.tables if await user_tables.has_rows(tx, name)]
+        checks_keys = children_first(tables)
+        unfilled = [name for name in checks_keys if await user_tables.has_rows(tx, name)]
         for name in unfilled:
-            await _delete_all(tx, name, checks_keys=order is not None)
+            await _delete_all(tx, name, checks_keys=checks_keys[name])
         position.emptied, position.inbox_rows = True, self.rows_read
         calls.declare_sequence()
         await self._call_for_next_subjects(calls, tx, position)
@@ -243,14 +242,15 @@ async def _forget_key(tx: Transaction, scope: Mapping[str, str], run: str) -> No
         await state.write(tx, scope, note_of(run), msgspec.json.encode(position).decode())
 
 
-async def _require_delete(tx: Transaction, table: str) -> None:
+async def _require_delete(tx: Transaction, tables: Iterable[str]) -> None:
     grant = (await read_account(tx)).grant("DELETE")
-    try:
-        await user_tables.delete_none(tx, table)
-    except StatementFailed as error:
-        if error.errno != TABLE_DENIED:
-            raise
-        raise RepairRefused(f"the account may not empty {table}; as an administrator, run: {grant}") from None
+    for table in tables:
+        try:
+            await user_tables.delete_none(tx, table)
+        except StatementFailed as error:
+            if error.errno != TABLE_DENIED:
+                raise
+            raise RepairRefused(f"the account may not empty {table}; as an administrator, run: {grant}") from None
 
 
 async def _delete_all(tx: Transaction, table: str, *, checks_keys: bool) -> None:

@@ -61,13 +61,21 @@ def _objections_to(table: UserTable, rebuilt: Collection[str]) -> Iterator[str]:
         )
 
 
-def children_first(tables: Sequence[UserTable]) -> list[str] | None:
-    """Return the names in an order in which the foreign keys let their rows be deleted, or None if there is none."""
+def children_first(tables: Sequence[UserTable]) -> dict[str, bool]:
+    """Return the names in an order for deleting their rows, each with whether its foreign keys can be checked then.
+
+    They cannot where tables refer to themselves or to each other.
+    """
     names = {table.name for table in tables}
-    try:
-        return list(TopologicalSorter({table.name: names & {*table.children} for table in tables}).static_order())
-    except CycleError:
-        return None
+    children = {table.name: names & {*table.children} for table in tables}
+    unchecked: set[str] = set()
+    while True:
+        try:
+            return {name: name not in unchecked for name in TopologicalSorter(children).static_order()}
+        except CycleError as error:
+            name = error.args[1][0]
+            unchecked.add(name)
+            children[name] = set()
 
 
 class WriteLimit:

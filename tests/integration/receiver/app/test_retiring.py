@@ -10,7 +10,7 @@ from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.notes_shop import shop  # noqa: F401 - a fixture
 from tests.support.receiver.fixtures.process import ReceiverProcess, cancelled_task, message, receiver_variables
 
-APP = "tests.support.receiver.apps.jobs:app"
+APP = "tests.support.receiver.apps.kept_briefly:jobs"
 
 
 @pytest.fixture

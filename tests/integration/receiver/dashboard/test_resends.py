@@ -49,7 +49,7 @@ async def test_a_celery_task_runs_again_with_the_same_id(desk, ran):
 async def test_a_removed_task_runs_again(desk, ran):
     desk.variables["RECEIVER_RETENTION"] = "1s"
     await deliver(desk, "bank", "old", load.s("old", then="fail"))
-    async with working(desk):
+    async with working(desk, "tests.support.receiver.apps.kept_briefly:receipt_jobs"):
         await eventually(desk.notes, bool)
         await eventually(partial(search, desk, "old"), lambda page: "--key old" in page.text, within_s=90)
     del desk.variables["RECEIVER_RETENTION"]

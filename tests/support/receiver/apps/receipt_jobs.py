@@ -22,8 +22,8 @@ celery = Celery(
 
 
 @asynccontextmanager
-async def working(desk):
-    arguments = ("work", f"{__name__}:celery", "-c", "4", "-Q", "celery,default")
+async def working(desk, app=f"{__name__}:celery"):
+    arguments = ("work", app, "-c", "4", "-Q", "celery,default")
     async with ReceiverProcess(*arguments, variables=desk.variables) as worker:
         await worker.logged(message("working"))
         yield worker

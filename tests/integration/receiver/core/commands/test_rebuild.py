@@ -144,6 +144,17 @@ async def test_after_a_kill_the_advice_finishes_the_rebuild(shop, key, left):
 
 
 @long
+async def test_a_trigger_that_is_added_during_an_interruption_is_noticed(shop):
+    async with shop.stopped_at("k3") as killed:
+        killed.send(signal.SIGKILL)
+        await killed.ended()
+    await shop.sql("CREATE TRIGGER logs AFTER INSERT ON totals FOR EACH ROW SET @logged = 1")
+    assert ((await shop.run(words())).code, await shop.state()) == (1, (3, True))
+    await shop.sql("DROP TRIGGER logs")
+    assert ((await shop.run(words())).code, await shop.state()) == (0, (6, False))
+
+
+@long
 async def test_an_interruption_names_the_way_out(shop):
     async with shop.stopped_at("k0") as process:
         process.send(signal.SIGINT)

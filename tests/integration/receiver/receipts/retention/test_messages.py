@@ -79,7 +79,7 @@ async def test_the_command_only_needs_the_database_and_an_account_that_may_delet
 @pytest.mark.long
 async def test_a_worker_removes_messages_by_their_own_period(receiver, variables):
     await add(receiver, old=36, young=34)
-    variables |= {"ORBIT_RECEIVER_PRUNE_DSN": variables["ORBIT_RECEIVER_DSN"], "RECEIVER_RETENTION": "1s"}
+    variables |= {"ORBIT_RECEIVER_PRUNE_DSN": variables["ORBIT_RECEIVER_DSN"], "RECEIVER_RETENTION": "1d"}
     answers = await ran("init --subscribe", "prune --older-than 1d --tasks", variables=variables)
     assert ([answer.code for answer in answers], await left(receiver)) == ([0, 0], {"old", "young"})
 

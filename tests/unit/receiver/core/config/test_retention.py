@@ -1,5 +1,6 @@
 """RECEIVER_RETENTION: what a person can write, and what holds without it."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.terminal.durations import spelled_out
 from receiver.cli.repairing import prune
 from receiver.core.config.retention import refuse_empty_setting
+from receiver.core.ignored_settings import check_retention_setting
 from receiver.core.settings import find_wrong_settings, load_consume_settings
 
 VARIABLES = {
@@ -94,6 +96,16 @@ def test_none_in_djangos_settings_is_only_refused_where_it_would_remove_tasks():
     refuse_empty_setting(with_none, None, embedded=False)
     refuse_empty_setting(with_none, "off", embedded=True)  # a variable overrides the setting
     refuse_empty_setting(SimpleNamespace(), None, embedded=True)
+
+
+@pytest.mark.parametrize(
+    ("text", "embedded", "is_refused"),
+    [("23h", False, True), ("1s,failed=30d", False, True), ("1d", False, False), ("1s", True, False)],
+)
+def test_a_worker_refuses_a_period_in_which_a_restore_would_repeat_tasks(text, embedded, is_refused):
+    settings = replace(load_consume_settings(VARIABLES | {"RECEIVER_RETENTION": text}), embedded=embedded)
+    with pytest.raises(SettingsError, match="at least 1d") if is_refused else nullcontext():
+        check_retention_setting(settings)
 
 
 @given(st.integers(1000, 36_500 * DAY_S * 1000))
