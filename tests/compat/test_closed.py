@@ -30,6 +30,13 @@ def close(shop):
     shop.arrive("later")
 
 
+def give_up_earlier(shop, release):
+    """The migration reports the result from before the subscription, which these releases have not recorded."""
+    if release.root.name not in since(FIRST_WITH_REPORTS):
+        assert "receiver replay --earlier" in TODAY.attempt(shop.environ, "receiver", "status")[1]
+        shop.run("receiver", "dismiss", "--earlier")
+
+
 @each_release
 def test_the_key_of_what_a_release_has_closed_creates_a_new_subscription(release, mysql, tmp_path):
     with Installation(release, mysql, tmp_path) as site:
@@ -56,6 +63,7 @@ def test_a_gap_that_a_release_has_left_is_reported_and_fetched(release, mysql, t
         assert "receiver replay --gap" in TODAY.attempt(shop.environ, "receiver", "status")[1]
         shop.run("receiver", "replay", "--gap")
         assert shop.rows() == dict.fromkeys(shop.tasks.keys() - {"earlier"}, 1)
+        give_up_earlier(shop, release)
         shop.run("receiver", "status")
 
 
@@ -89,4 +97,5 @@ def test_a_gap_that_a_release_has_ended_stays_ended(release, mysql, tmp_path, en
         shop.consume_until(lambda: "upgraded" in shop.rows(), "the new result")
         shop.run("receiver", "replay", "--missing")
         assert shop.rows() == {**before, "upgraded": 1}
+        give_up_earlier(shop, release)
         shop.run("receiver", "status")

@@ -125,7 +125,7 @@ async def end(tx: Transaction, caller: Caller, row: SubscriptionRow, request: En
     ending = None if request.fetched is UNSET else Ending.FETCHED if request.fetched else Ending.GIVEN_UP
     details = {"ending": ending.value} if ending else {}
     if request.number == EARLIER_GAP:
-        # Releases up to 0.13.0 have not recorded it, but its results can be given up all the same.
+        # It has no row if the subscription had no earlier results, but an ending is recorded all the same.
         to_end = [decide.earlier_gap(gaps) or Gap(EARLIER_GAP, GapKind.EARLIER, row.created_at, row.created_at)]
         await audit.note(tx, caller, decide.END_EARLIER, subscription_id, details)
     else:

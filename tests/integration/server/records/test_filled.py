@@ -68,3 +68,22 @@ async def test_gaps_that_an_earlier_dump_does_not_know_are_removed(api, client, 
     await migrate_again(platform_dsn)
 
     assert not (await client.list_replay(subscription_id)).gap
+
+
+@pytest.mark.oceanbase
+async def test_results_from_before_an_old_subscription_are_recorded_once(api, client, platform_dsn):
+    in_time = await subscribe(api)
+    await api.cancel((await api.submit("order-1")).json()["task"]["task_id"])
+    late = await subscribe(api)
+    recorded = (await client.list_replay(late)).earlier
+    await admin.sql(platform_dsn, "DELETE FROM subscription_gaps WHERE subscription_id = %s", late)
+    assert recorded
+    assert not (await client.list_replay(late)).earlier
+
+    await migrate_again(platform_dsn)
+    assert (await client.list_replay(late)).earlier == recorded
+    assert not (await client.list_replay(in_time)).earlier
+
+    await client.end_gap(late, recorded.number, fetched=False)
+    await migrate_again(platform_dsn)
+    assert not (await client.list_replay(late)).earlier

@@ -1,4 +1,4 @@
-"""Fill the columns for closings and discards once more."""
+"""Fill the columns for closings and discards once more, and record the results from before old subscriptions."""
 
 from django.db import migrations
 
