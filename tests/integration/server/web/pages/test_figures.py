@@ -13,7 +13,7 @@ from orbit.protocol.json.values import new_id
 from orbit.server.records import causes, sums
 from orbit.server.records.depths import read_depths
 from orbit.server.services.sums import add_up
-from orbit.server.web.pages import figures
+from orbit.server.web.pages import figures, views
 from tests.integration.server.web.pages.test_views import served
 from tests.support.browser import watched
 from tests.support.database.admin import sql
@@ -143,8 +143,9 @@ async def test_of_many_handlers_those_with_failures_are_shown(node, platform_dsn
 @pytest.mark.not_on_oceanbase
 @pytest.mark.long
 @pytest.mark.timeout(600)
-async def test_the_rows_that_are_read_do_not_grow_with_the_history(node, platform_dsn, api, model):
+async def test_the_rows_that_are_read_do_not_grow_with_the_history(node, platform_dsn, api, model, monkeypatch):
     """Causes are counted in the newest COUNTED tasks of a state, so the cost rises until there are so many."""
+    monkeypatch.setattr(views, "FIGURES_S", 60)  # this counts rows, and a busy machine must not cut a query short
     # The counters are those of the whole server, so the node's periodic jobs must not read meanwhile.
     await node.stop_sweeping()
     jobs = [task for task in asyncio.all_tasks() if task.get_name() in {"sums", "schedules"}]
