@@ -73,7 +73,7 @@ def test_the_receivers_account_may_run_an_application_in_its_own_database_and_no
     gate.write_text("go\n")
 
     assert rest(process)[0] == 0
-    privileges = "SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, REFERENCES, INDEX, ALTER, LOCK TABLES"
+    privileges = "SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, REFERENCES, INDEX, ALTER, LOCK TABLES, TRIGGER"
     assert grants == [
         f"GRANT USAGE ON *.* TO `{dsn.user}`@`%`",
         f"GRANT {privileges} ON `{dsn.database}`.* TO `{dsn.user}`@`%`",
