@@ -50,8 +50,8 @@ NO_QUEUE: Final = ""
 MAY_EXIST: Final = ""
 """The `reason` of a waiting row whose task Orbit may rightly have already, as after a restore.
 
-A result function has written the row, the end of other tasks has released it, or an operator has retried it. The text
-is empty, because nothing has kept the row from being submitted.
+A result or its function has written the row, the end of other tasks has released it, or an operator has retried it.
+The text is empty, because nothing has kept the row from being submitted.
 """
 
 ALREADY_DONE: Final = "a task with this key has succeeded earlier, and retention has removed it"
