@@ -7,6 +7,7 @@ transaction         `tx`, for a plain function and for an async one
 joining             `tx.join`
 engine              SQLAlchemy's engine, connection and session on that connection
 link                the connection as the function gets it, which it cannot commit
+left_rows           fails a task that has written a table without rollback
 parameters          no I/O: writes the parameters that a driver cannot
 origins             no I/O: the keys of the tasks that the function sends
 first_value         in a replay, holds a result if the function returns another value than before
