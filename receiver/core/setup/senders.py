@@ -95,7 +95,7 @@ class Senders:
 
         It waits for a `take_over` in progress. So if this finds nobody, any later one sees those rows.
         """
-        while not any((senders := await self._read(waits=True)).values()):
+        while not any((senders := await self._read_after_take_over(commit)).values()):
             await require_submit_permission(self._client)
             await self._record(commit, can_submit=True)
         return await self._others_in(senders)
@@ -146,9 +146,25 @@ class Senders:
                     REFUSE_WAITING, {"queue_id": self._scope["queue_id"], "reason": _MAY_HAVE_BEEN_SENT}
                 )
 
-    async def _read(self, *, waits: bool = False) -> _Senders:
-        read = partial(state.read_after_writer if waits else state.read, scope=self._scope, name=_NOTE)
+    async def _read(self) -> _Senders:
+        read = partial(state.read, scope=self._scope, name=_NOTE)
         return _decode(await self._lane.read(read, budget_s=self._budget_s))
+
+    async def _read_after_take_over(self, commit: Commit) -> _Senders:
+        """OceanBase refuses even a shared lock on a connection that only reads. MySQL saves a round trip there."""
+        texts: list[str | None] = []
+
+        async def read(transaction: Transaction) -> None:
+            texts.append(await state.read_after_writer(transaction, self._scope, _NOTE))
+
+        async def read_on_mysql(transaction: Transaction) -> None:
+            if not transaction.is_oceanbase:
+                await read(transaction)
+
+        await self._lane.read(read_on_mysql, budget_s=self._budget_s)
+        if not texts:
+            await commit(read)
+        return _decode(texts[-1])
 
 
 def _decode(text: str | None) -> _Senders:
