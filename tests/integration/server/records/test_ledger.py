@@ -180,7 +180,9 @@ async def test_no_event_misses_a_subscription(
     # Where the queue's row counts another number than was seen, all are read again, and it is proved that all came.
     task_id = (await api.submit()).json()["task"]["task_id"]
     lock = ledger._LOCK_QUEUE
-    outdated = replace(lock, text=lock.text.replace("unlocked.subscriptions", "unlocked.subscriptions - 1"))
+    one_less = ("unlocked.subscriptions", "unlocked.subscriptions - 1")
+    for_oceanbase = lock.oceanbase_text and lock.oceanbase_text.replace(*one_less)
+    outdated = replace(lock, text=lock.text.replace(*one_less), oceanbase_text=for_oceanbase)
     monkeypatch.setattr(ledger, "_LOCK_QUEUE", outdated)
     with pytest.raises(NotCommitted, match="the server did not return all rows"):
         await _cancel_under_a_limit(api, task_id, platform_dsn)
