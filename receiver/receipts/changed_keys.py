@@ -60,7 +60,7 @@ class ChangedKeys:
             "notes": receipts.keyless_notes_pattern(self._shared_step),
             "names": receipts.names_pattern(self._shared_step),
         }
-        rows = fetch(receipts.EARLIER_CALLS + (" FOR SHARE" if locks else ""), values)
+        rows = fetch(receipts.EARLIER_CALLS + (" LOCK IN SHARE MODE" if locks else ""), values)
         self._committed_with_key |= {Note.parse(text).function for has_key, text in rows if has_key}
         notes = [Note.parse(text) for has_key, text in rows if not has_key]
         self._answered_failures = {note.function for note in notes if note.attempt_failed}

@@ -21,7 +21,7 @@ _KEY: Final = "CONVERT(UNHEX(%(key_hex)s) USING utf8mb4)"
 
 INSERT: Final = f"INSERT INTO receiver_messages ({_COLUMNS}) VALUES ({_SOURCE}, {_KEY}, %(content)s, UTC_TIMESTAMP(6))"
 READ_CONTENT: Final = (
-    f"SELECT content_sha256 FROM receiver_messages WHERE source = {_SOURCE} AND message_key = {_KEY} FOR SHARE"
+    f"SELECT content_sha256 FROM receiver_messages WHERE source = {_SOURCE} AND message_key = {_KEY} LOCK IN SHARE MODE"
 )
 """This read locks, because at REPEATABLE READ the caller's snapshot can be older than the row."""
 

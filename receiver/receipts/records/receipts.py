@@ -59,7 +59,7 @@ READ_WITH_CALLBACKS: Final = (
 """The receipt comes first."""
 READ_LOCKING: Final = (
     f"SELECT step, attempt_id, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step IN (%(step)s,"
-    " %(note_step)s) FOR SHARE"
+    " %(note_step)s) LOCK IN SHARE MODE"
 )
 """Read a receipt and its note with a lock, for a transaction whose snapshot can be older than they are."""
 KEYLESS_NOTES: Final = (
@@ -67,7 +67,7 @@ KEYLESS_NOTES: Final = (
     " AND (step LIKE %(notes)s OR step = %(step)s)"
 )
 """Read the notes about functions without keys, at most two for each function, and one function's own receipt."""
-KEYLESS_NOTES_LOCKING: Final = f"{KEYLESS_NOTES} FOR SHARE"
+KEYLESS_NOTES_LOCKING: Final = f"{KEYLESS_NOTES} LOCK IN SHARE MODE"
 EARLIER_CALLS: Final = (
     f"SELECT DISTINCT step LIKE %(names)s, IF({IS_RECEIPT}, NULL, value) FROM receiver_receipts WHERE {_WHERE_HISTORY}"
     " AND (step LIKE %(names)s OR step LIKE %(notes)s OR step = %(step)s) AND attempt_id <> %(attempt_id)s"

@@ -66,6 +66,7 @@ def sessions(shop):
     return sessionmaker(engine_of(shop.run_dsn))
 
 
+@pytest.mark.oceanbase
 async def test_a_task_that_runs_again_writes_nothing_and_has_the_same_value(shop):
     (app, credit), got = with_credit(), []
     credit.on_success(lambda tx, event, result: got.append(result))
