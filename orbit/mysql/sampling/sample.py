@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.sampling.frameworks import SampleHook
 
-_NO_LIMIT: Final = 2**64 - 1
+_NO_LIMIT: Final = 2**63 - 1
+"""The largest that OceanBase accepts."""
 
 
 def take_sample(dsn: DSN, hooks: Sequence[SampleHook]) -> Sample | None:
