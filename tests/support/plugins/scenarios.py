@@ -211,4 +211,7 @@ def memory(way, *plugins):
         return Counter(type(one).__qualname__ for one in gc.get_objects()) + Counter(threads=threading.active_count())
 
     before = alive_after(2)  # the first calls fill the caches of statements and types
-    return {name: count for name, count in (alive_after(ROUNDS) - before).items() if count >= ROUNDS}
+    halfway, after = alive_after(half := ROUNDS // 2), alive_after(half)
+    # A leak grows in both halves. A cache that fills, or a thread that is still ending, only shows in one.
+    in_both = (halfway - before) & (after - halfway)
+    return {name: after[name] - before[name] for name, count in in_both.items() if count >= half}
