@@ -94,13 +94,17 @@ async def test_a_chord_whose_inner_chord_was_given_up_is_named_with_a_command_th
 
 @pytest.mark.medium
 async def test_an_internal_task_is_named_while_it_keeps_failing(desk):
+    def names_the_task(text):
+        return all(word in text for word in ("celery.announce", "shop.echo (callback)", "CHORD_INCOMPLETE"))
+
     await desk.send(chord([mail.s("ann")], echo.s().set(task_id="callback")))
     # As after a restore beside a separate Orbit, the chord's task runs although its join is not complete.
     await named_rows(desk.dsn, "UPDATE receiver_outbox SET state = 'waiting', due_at = created_at")
     async with desk.working("-Q", "celery"):
-        (problem,) = (await eventually(lambda: status(desk), lambda found: found["problems"]))["problems"]
-        for text in (problem, (await desk.open("./")).text):
-            assert all(word in text for word in ("celery.announce", "shop.echo (callback)", "CHORD_INCOMPLETE"))
+        # Each look is a moment of its own, at which the task can be in its next attempt.
+        found = await eventually(lambda: status(desk), lambda found: any(map(names_the_task, found["problems"])))
+        (problem,) = found["problems"]
+        await eventually(lambda: desk.open("./"), lambda page: names_the_task(page.text))
         async with desk.connect() as connections:
             await connections.client.cancel_task(problem.split()[-1])
         await eventually(lambda: status(desk), lambda found: not found["problems"])
