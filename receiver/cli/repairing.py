@@ -165,6 +165,12 @@ def rebuild_view() -> None:
     is_flag=True,
     help="Also store the results of follow-up tasks that ran with other arguments than your code now gives them.",
 )
+@click.option(
+    "--accept-lost-rows",
+    is_flag=True,
+    help="Also take the results of tasks that were submitted after the backup, including those that are still to come."
+    " First make sure that no new order has, or can get, the id of a lost one.",
+)
 @click.option("--yes", is_flag=True, help="Go on although other code may have written these results' rows.")
 @click.option("--dry-run", is_flag=True, help="Change nothing, and count what would be stored.")
 @log_level_option

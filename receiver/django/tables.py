@@ -27,7 +27,7 @@ _standard_log: Final = getLogger("receiver.once")
 
 
 def create_tables(version: int, _apps: Any, editor: Any) -> None:
-    """Create the tables of a version, except those that `receiver init` or `receiver migrate` has already made.
+    """Create a version's tables and columns, except those that `receiver init` or `receiver migrate` has already made.
 
     MySQL commits each table by itself, so after an interruption this goes on with the next one.
     """
@@ -36,12 +36,25 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
     if connection.alias != database_alias() or connection.vendor != "mysql":
         return
     existing_tables = connection.introspection.table_names()
-    later_tables = [step.statement.sql().decode() for step in STEPS if step.version <= version]
-    for sql in (*ddl(), *later_tables):
+
+    def execute(sql: str) -> None:
+        if connection.mysql_is_mariadb:
+            raise CommandError(_NEEDS_MYSQL.format(connection.alias))
+        editor.execute(ddl_for(sql, connection.mysql_server_info), params=None)
+
+    for sql in ddl():
         if table_created_by(sql) not in existing_tables:
-            if connection.mysql_is_mariadb:
-                raise CommandError(_NEEDS_MYSQL.format(connection.alias))
-            editor.execute(ddl_for(sql, connection.mysql_server_info), params=None)
+            execute(sql)
+    for step in (step for step in STEPS if step.version <= version):
+        (table,) = step.shapes
+        is_done = step.column in _column_names(connection, table) if step.column else table in existing_tables
+        if not is_done:
+            execute(step.statement.sql().decode())
+
+
+def _column_names(connection: Any, table: str) -> set[str]:
+    with connection.cursor() as cursor:
+        return {column.name for column in connection.introspection.get_table_description(cursor, table)}
 
 
 def create_messages_table(using: str) -> None:

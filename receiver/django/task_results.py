@@ -134,10 +134,10 @@ def read_result(api: TasksApi, result_id: str) -> TaskResult:
     """
     key = str(result_id)
     task_progress = progress.furthest_progress(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key))
-    if task_progress is None or task_progress.reason == ALREADY_DONE:
+    if task_progress is None or not task_progress.request or task_progress.reason == ALREADY_DONE:
         raise api.TaskResultDoesNotExist(result_id)
     # The empty text is the queue's id, which does not matter here, because only the payload is needed.
-    request = decode_request(task_progress.request or "", "")
+    request = decode_request(task_progress.request, "")
     call = msgspec.json.decode(decrypt_payload(request.handler_version, bytes(request.payload)), type=TaskCall)
     result = ready_result(api, key, call)
     if (event := task_progress.event) is not None:

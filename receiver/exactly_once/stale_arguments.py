@@ -1,4 +1,4 @@
-"""Stop a task for a review if a replay has found that its arguments may name another row by now.
+"""Stop a task for a review if its arguments may name another row by now, because of a restore.
 
 The rule is the one that holds such a task's result; see `receiver.core.setup.lost_orders`. That would be too late here,
 because the function writes its rows before there is a result.
@@ -6,18 +6,25 @@ because the function writes its rows before there is a result.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.receipts import RERUN_LABEL
 from orbit.sdk.runner.review import NeedsReview
 from receiver.app.once import LOST_SUCCESS
-from receiver.core.records.outbox.earlier_tasks import CHANGED_SPAN_TEXT, REASONS_TEXT, ChangedSpan
-from receiver.core.records.outbox.states import OTHER_ARGUMENTS, is_derived
-from receiver.core.setup.lost_orders import may_follow
+from receiver.core.inbox.outcome import Premature
+from receiver.core.records.outbox.key_rows import ANY_CHANGED_TEXT, ROWS_TEXT, parse_key_rows
+from receiver.core.records.outbox.states import is_derived
+from receiver.core.records.state import SHARED_OWNER
+from receiver.core.setup.lost_orders import NOTES, OutboxNotes, find_doubt
 
 if TYPE_CHECKING:
     from receiver.exactly_once.transaction import TaskTransaction
     from receiver.receipts.runs import Run
+
+_READ_NOTES: Final = (
+    "SELECT name, value FROM receiver_state"  # noqa: S608 - only constants are formatted
+    f" WHERE consumer_name = '{SHARED_OWNER}' AND queue_id = %(queue_id)s AND name IN {NOTES}"
+)
 
 
 class StaleArguments(NeedsReview):
@@ -31,13 +38,12 @@ def stop_if_stale(tx: TaskTransaction, run: Run) -> None:
     context = run.attempt.context
     if context.retry_of is not None or RERUN_LABEL in context.labels or LOST_SUCCESS.get() is not None:
         return
-    if not is_derived(context.key or ""):
+    if context.outbox_row is None and not is_derived(context.key or ""):
         return
-    row = {"key": context.key, "queue_id": run.attempt.queue_id}
-    if reasons := tx.connection.exec_driver_sql(REASONS_TEXT, row).scalars().all():
-        is_stale = OTHER_ARGUMENTS in reasons
-    else:
-        span = ChangedSpan(*tx.connection.exec_driver_sql(CHANGED_SPAN_TEXT, row).one())
-        is_stale = bool(span.first_task_id) and may_follow(context.task_id, span)
-    if is_stale:
+    values = {"key": context.key, "queue_id": run.attempt.queue_id}
+    rows = tx.connection.exec_driver_sql(ROWS_TEXT, values).all()
+    changed = [] if rows else tx.connection.exec_driver_sql(ANY_CHANGED_TEXT, values).all()
+    notes = OutboxNotes.parse(dict(tx.connection.exec_driver_sql(_READ_NOTES, values).tuples().all()))
+    doubt = find_doubt(context, parse_key_rows(rows, changed), notes)
+    if doubt is not None and not isinstance(doubt, Premature):
         raise run.attempt.record_stop(StaleArguments)

@@ -14,7 +14,8 @@ from weakref import WeakKeyDictionary, proxy
 
 from receiver.core.records.join_states import FAILED, SUCCEEDED, Join, JoinState, chord_join_id
 from receiver.core.records.outbox import successors, transitions
-from receiver.core.records.outbox.states import MAY_EXIST, RowState, is_derived
+from receiver.core.records.outbox.identity import repeatable_id
+from receiver.core.records.outbox.states import RowState
 from receiver.flows import joins
 from receiver.flows.decision import should_update_member
 from receiver.flows.outcome import has_outcome, parse_result
@@ -207,10 +208,10 @@ def _step_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[
 def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
     # A step has a `reason` if a replay has made it. The same work may have been sent before under another key, so its
     # row is written as refused; see `receiver.core.records.outbox.replayed`. Any other key is named by the result
-    # itself, so if Orbit has it already, that is this very step.
+    # itself, so it needs no other writer: if Orbit has it already, that is this very step.
     return {
         **{name: getattr(step, name) for name in step.__struct_fields__},
-        "reason": MAY_EXIST if step.reason is None and not is_derived(step.key) else step.reason,
+        "row_id": repeatable_id(step.key, step.sha256, follows_result=True),
         "queue_id": event.queue_id,
         "bytes": len(step.request.encode()),
         "state": RowState.WAITING.value if step.reason is None else RowState.REFUSED.value,

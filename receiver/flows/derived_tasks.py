@@ -9,8 +9,8 @@ This module compares these rows with Orbit. If Orbit has a task with the row's i
 decides; see `receiver.core.setup.lost_orders`. That is why a row is compared before its task's result is replayed. Any
 other row is left to an operator too, because the first call may have sent its work under another key.
 
-If the application has chosen a key that Orbit has, other arguments are a conflict. So such a row is handed to the
-relay, which makes no new task of it, and judges Orbit's answer as for any other row.
+A key that the application has chosen can also belong to the task of another result, as when it has an id that now
+means another row. That is a reused key; see `receiver.core.records.outbox.identity`.
 
 Celery chords need more, because Celery generates a new id for a chord's group in each call. The members' keys are the
 same, so they are not sent again, and they report to the first id. The chord with the new id would wait for ever, so it
@@ -34,16 +34,17 @@ from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.core.records.access import RowReader
 from receiver.core.records.join_states import OPEN_JOIN_STATES, chord_join_id
+from receiver.core.records.outbox.identity import RowName, is_task_of_row
 from receiver.core.records.outbox.replayed import NO_PERMISSION, UNCHECKED, UNKNOWN_TO_ORBIT, is_unchecked
 from receiver.core.records.outbox.rows import Outbox
-from receiver.core.records.outbox.states import NO_QUEUE, OTHER_ARGUMENTS, RowState, is_derived
+from receiver.core.records.outbox.states import KEY_REUSED, NO_QUEUE, OTHER_ARGUMENTS, RowState
 from receiver.core.records.outbox.transitions import (
     CHOOSE_QUEUE,
     DISCARD_SUPERSEDED,
     HOLD,
     LEAVE_TO_OPERATOR,
     MARK_SUBMITTED,
-    RETRY,
+    REPLACE_REASON,
 )
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.encryption.cipher import Damaged, KeyMissing
@@ -97,8 +98,8 @@ async def compare_after_replay(client: OrbitClient, lanes: LanePool) -> tuple[in
 
 
 async def compare_tasks_of(client: OrbitClient, lanes: LanePool, events: Sequence[Event]) -> int:
-    """Like `compare_derived_tasks`, for the derived tasks whose results are about to be stored."""
-    if not (keys := {event.key for event in events if event.key and is_derived(event.key)}):
+    """Like `compare_derived_tasks`, for the tasks whose results are about to be stored."""
+    if not (keys := {event.key for event in events if event.key}):
         return 0
     return await _compare(client, lanes, await Outbox(lanes, client.credentials.queue_id).find_by_keys(*keys))
 
@@ -109,7 +110,7 @@ async def _compare(client: OrbitClient, lanes: LanePool, entries: Sequence[Outbo
     for queue_id in (client.credentials.queue_id, NO_QUEUE):
         unchecked = [entry for entry in entries if entry.queue_id == queue_id and is_unchecked(entry.reason)]
         refused = [entry.key for entry in unchecked if entry.state == RowState.REFUSED]
-        blocked = [entry.key for entry in unchecked if entry.state == RowState.BLOCKED and is_derived(entry.key)]
+        blocked = [entry.key for entry in unchecked if entry.state == RowState.BLOCKED]
         for start in range(0, len(refused), BATCH_SIZE):
             unknown_count += await _compare_batch(client, lanes, queue_id, refused[start : start + BATCH_SIZE])
         for start in range(0, len(blocked), BATCH_SIZE):
@@ -128,7 +129,8 @@ async def _compare_blocked(client: OrbitClient, lanes: LanePool, queue_id: str, 
             raise
         return
     requests = await reader.fetch(replayed_rows.REQUESTS, keys=list(known))
-    if changed := {key: known[key] for key, request in requests if _has_other_arguments(request, known[key])}:
+    own = {key: request for key, request, row_id in requests if _is_own(key, row_id, known[key])}
+    if changed := {key: known[key] for key, request in own.items() if _has_other_arguments(request, known[key])}:
         await lanes.run_again(partial(_hold, queue_id, client.credentials.queue_id, changed), budget_s=CALL_TIMEOUT_S)
 
 
@@ -148,14 +150,14 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
             raise
         known, reason = {}, NO_PERMISSION
     unknown = [key for key in keys if key not in known]
-    chosen = [key for key in known if not is_derived(key)]
-    known = {key: task for key, task in known.items() if is_derived(key)}
     reader = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
     requests = await reader.fetch(replayed_rows.REQUESTS, keys=list(known))
-    changed = {key: known[key] for key, request in requests if _has_other_arguments(request, known[key])}
-    same = {key: task for key, task in known.items() if key not in changed}
+    own = {key: request for key, request, row_id in requests if _is_own(key, row_id, known[key])}
+    reused = [key for key in known if key not in own]
+    changed = {key: known[key] for key, request in own.items() if _has_other_arguments(request, known[key])}
+    same = {key: known[key] for key in own if key not in changed}
     groups: set[str] = set()
-    for key, request in requests:
+    for key, request in own.items():
         groups |= groups_only_in(request, bytes(known[key].payload))
     if groups:
         # Discard the doubled chords before `record`. After a crash between the two, the rows are then compared again.
@@ -166,8 +168,8 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
             await transaction.execute(
                 LEAVE_TO_OPERATOR, {"queue_id": queue_id, "keys": unknown, "unchecked": UNCHECKED, "why": reason}
             )
-        if chosen:
-            await transaction.execute(RETRY, {"queue_id": queue_id, "keys": chosen, "chosen": own_queue_id})
+        if reused:
+            await transaction.execute(REPLACE_REASON, {"queue_id": queue_id, "keys": reused, "reason": KEY_REUSED})
         if same:
             same_rows = {"queue_id": queue_id, "keys": list(same)}
             # A row that names no queue records that its task is in ours. So MARK_SUBMITTED needs no `chosen` queue.
@@ -179,7 +181,7 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
             await _hold(queue_id, own_queue_id, changed, transaction)
 
     await lanes.run_again(record, budget_s=CALL_TIMEOUT_S)
-    return len(unknown)
+    return len(unknown) + len(reused)
 
 
 async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:
@@ -198,6 +200,10 @@ async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Ta
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
     return {key: tasks[key] for key in keys if key in tasks}
+
+
+def _is_own(key: str, row_id: str | None, task: Task) -> bool:
+    return is_task_of_row(key, row_id, RowName.parse(task.outbox_row or None))
 
 
 def _has_other_arguments(request: bytes, original: Task) -> bool:

@@ -22,7 +22,7 @@ from receiver.core.records.join_states import FAILED, OPEN_JOIN_STATES, PENDING,
 from receiver.core.records.outbox import transitions
 from receiver.core.records.outbox.order import head_start_s
 from receiver.core.records.outbox.replayed import is_unchecked
-from receiver.core.records.outbox.states import MAY_EXIST, RowState, valid_time
+from receiver.core.records.outbox.states import RowState, valid_time
 from receiver.flows.decision import failure_key, next_state, should_update_member, with_updated_counts
 from receiver.flows.records import blocked, revocations
 from receiver.flows.records.joins import changes, lookups
@@ -110,7 +110,7 @@ async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
         return not await tx.fetch(blocked.IS_BLOCKED, row)
     ((request, reason, created_at),) = locked_rows
     may_be_duplicate = may_be_replay and is_unchecked(reason)
-    state, reason = (RowState.REFUSED.value, reason) if may_be_duplicate else (RowState.WAITING.value, MAY_EXIST)
+    state, reason = (RowState.REFUSED.value, reason) if may_be_duplicate else (RowState.WAITING.value, None)
     # RELEASE renews `created_at`. Otherwise, a task that has waited for long would be reported as late, or be refused
     # as older than Orbit's retention.
     await tx.execute(

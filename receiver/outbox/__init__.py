@@ -24,7 +24,6 @@ The *relay* is a loop in every receiver, which submits the committed rows to Orb
   dispatch           decides whether a relay sends rows at once, claims them first, or leaves them to the leader
   unclaimed          tracks the rows that the leader has sent without a claim
   sending, outcome   submit rows, and turn Orbit's answer into each row's next state
-  reused_keys        holds back a new task whose key Orbit had before its row was written
   poll_timer         decides when to poll next
   commits            waits for the server's next COMMIT, so that an idle relay need not poll
   service            runs the relay in a receiver

@@ -19,10 +19,9 @@ from orbit.terminal.lines import printable, word
 from orbit.terminal.printer import Printer
 from orbit.terminal.shell import option
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
-from receiver.core.records.outbox.earlier_tasks import KEY_REUSED
 from receiver.core.records.outbox.replayed import DOUBTFUL_ARGUMENTS
 from receiver.core.records.outbox.rows import Outbox
-from receiver.core.records.outbox.states import OTHER_ARGUMENTS, RowState
+from receiver.core.records.outbox.states import KEY_REUSED, OTHER_ARGUMENTS, RowState
 from receiver.core.settings import load_settings
 from receiver.flows import repairs
 from receiver.flows.problems import add_flow_progress

@@ -5,14 +5,16 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
-from receiver.core.records.outbox.states import ALREADY_DONE, OTHER_ARGUMENTS, RowState
+from receiver.core.records.outbox.identity import RowName
+from receiver.core.records.outbox.states import ALREADY_DONE, KEY_REUSED, OTHER_ARGUMENTS, RowState
 from receiver.outbox.keys import share_digest
 from receiver.outbox.records.claims import SendResult
 from receiver.outbox.records.inserts import DIGEST_LABEL
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from orbit.protocol.http.tasks import RemovedTask
     from orbit.sdk.http.tasks import SubmitResult
 
@@ -31,6 +33,7 @@ OLDER_THAN_RETENTION: Final = SendResult(
     "it is older than tasks that Orbit's retention has removed. If a restore has brought this row back, its task may"
     " already have run, and Orbit would not recognise the key",
 )
+_KEY_REUSED: Final = SendResult(RowState.REFUSED, KEY_REUSED)
 _RUN_ANYWAY: Final = (
     "Discard it, or to run it all the same, run: receiver prune --keys --key KEY && receiver outbox retry KEY"
 )
@@ -54,13 +57,20 @@ _PERMANENT_ERRORS: Final = frozenset(
 
 
 def classify_answer(
-    result: SubmitResult, *, is_only_task: bool, has_derived_key: bool = False, digest: str | None = None
+    result: SubmitResult,
+    *,
+    is_only_task: bool,
+    has_derived_key: bool = False,
+    digest: str | None = None,
+    is_own: Callable[[RowName | None], bool] = lambda _: True,
 ) -> SendResult:
     """Return the next state of a row from Orbit's answer.
 
     The row is only REFUSED if the task itself is at fault. After any other error, such as a revoked credential, it
     waits for another try. A proxy's status 413 (too large) is only this task's fault if it `is_only_task` of the
     request.
+
+    If Orbit has a task with this key already, `is_own` says whether it was made for this row; see `identity`.
 
     Orbit answers with a conflict if it already has a task with this idempotency key and other content.
 
@@ -71,16 +81,16 @@ def classify_answer(
       decides whether the first task's result still fits.
     """
     if not isinstance(result, OrbitError):
-        since = None if result.created else parse_time(result.task.created_at, "created_at")
-        return SendResult(RowState.SUBMITTED, task_id=result.task.task_id, existed_since=since)
+        is_row_of_task = result.created or is_own(RowName.parse(result.task.outbox_row or None))
+        return SendResult(RowState.SUBMITTED, task_id=result.task.task_id) if is_row_of_task else _KEY_REUSED
     if not isinstance(result, HTTPError):
         return SendResult(RowState.REFUSED if isinstance(result, InvalidRequest) else RowState.WAITING, str(result))
     if result.code == ErrorCode.TASK_REMOVED:
         return _classify_removed(result.removed, has_derived_key=has_derived_key)
     if (earlier := result.earlier) is not None:
         if earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL)):
-            since = parse_time(earlier.created_at, "created_at")
-            return SendResult(RowState.SUBMITTED, task_id=earlier.task_id, existed_since=since)
+            is_row_of_task = is_own(RowName.parse(earlier.outbox_row or None))
+            return SendResult(RowState.SUBMITTED, task_id=earlier.task_id) if is_row_of_task else _KEY_REUSED
         if has_derived_key:
             return SendResult(RowState.REFUSED, OTHER_ARGUMENTS, earlier.task_id)
     is_permanent = result.code in _PERMANENT_ERRORS or (

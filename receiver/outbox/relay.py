@@ -43,14 +43,12 @@ from receiver.outbox.unclaimed import UnclaimedRows
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-    from typing import Any, Never, TypeAlias
+    from typing import Any, Never
 
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
     from receiver.outbox.records.claims import DueTask, PollResult, SendResult
     from receiver.outbox.sending import OwnWorker
-
-    _Outcomes: TypeAlias = Mapping[DueTask, SendResult]
 
 MAX_CONCURRENT_BATCHES: Final = 2
 """While Orbit works on one batch, the database works on the other."""
@@ -87,8 +85,6 @@ class Relay:
         self._draining = draining
         self.check_blocked: Callable[[], Awaitable[int]] | None = None
         self.is_awaited: Callable[[str], bool] = lambda _: False
-        self.hold_reused_keys: Callable[[_Outcomes], Awaitable[_Outcomes]] | None = None
-        """Returns outcomes that replace some of Orbit's answers; see `reused_keys`."""
         self._check_task: asyncio.Task[None] | None = None
         self._next_check_at = 0.0
         self._queue_id = client.credentials.queue_id
@@ -340,8 +336,6 @@ class Relay:
 
     async def _submit(self, rows: list[DueTask], *, is_ambiguous: bool) -> dict[DueTask, SendResult]:
         outcomes = await self._sender.send(rows, self._worker, is_ambiguous=is_ambiguous)
-        if self.hold_reused_keys is not None:
-            outcomes |= await self.hold_reused_keys(outcomes)
         self._adjust_batch_size(outcomes)
         self._log_outcomes(outcomes)
         return outcomes

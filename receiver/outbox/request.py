@@ -26,7 +26,7 @@ from orbit.protocol.http.convert import convert
 from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json import strict
 from orbit.protocol.json.typed import typed_id
-from orbit.protocol.json.values import parse_key
+from orbit.protocol.json.values import new_id, parse_key
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import unless_blank
 from orbit.sdk.errors import InvalidRequest
@@ -35,9 +35,10 @@ from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.core.context.origin import ORIGIN, REPLAYED_TASK
 from receiver.core.handler.current import CURRENT_CALL
+from receiver.core.records.outbox.identity import repeatable_id
 from receiver.core.records.outbox.order import head_start_s
 from receiver.core.records.outbox.replayed import unchecked_reason
-from receiver.core.records.outbox.states import MAY_EXIST, NO_QUEUE, RowState, is_derived, without_keys
+from receiver.core.records.outbox.states import NO_QUEUE, RowState, without_keys
 from receiver.outbox.after import as_blocked_row, parse_after
 from receiver.outbox.keys import DerivedKey
 from receiver.outbox.records.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGEST_LABEL, PAYLOAD_PARAMETERS
@@ -118,7 +119,7 @@ def build_row(
         raise InvalidRequest(str(error)) from None
     # Cut out the placeholder for the queue, which is the first field.
     text = b"{" + text.removeprefix(_json_prefix(_PLACEHOLDER_QUEUE).encode())
-    trace = tracing.current()
+    trace, digest = tracing.current(), submission.digest(request, document["payload"])
     row = {
         "operation_key": key,
         "queue_id": queue_id,
@@ -126,7 +127,8 @@ def build_row(
         # As hexadecimal digits, no character set of the application's connection can change it.
         "request_hex": text.hex(),
         "request_bytes": len(text),
-        "request_sha256": submission.digest(request, document["payload"]),
+        "request_sha256": digest,
+        "row_id": _new_row_id(digest),
         "head_start_s": head_start_s(request, datetime.now(UTC).replace(tzinfo=None)),
         "trace": None if trace is None else trace.text,
     }
@@ -137,6 +139,13 @@ def build_row(
     return _mark_repetition(as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row)
 
 
+def _new_row_id(request_sha256: str) -> str:
+    if (origin := ORIGIN.get()) is None or origin.has_ended:
+        return new_id()
+    # A batch function has no single event. Its keys must follow from the events, so they need no writer.
+    return repeatable_id(origin.event_id or "", request_sha256, follows_result=CURRENT_CALL.get() is not None)
+
+
 def _mark_repetition(row: dict[str, Any]) -> dict[str, Any]:
     """Mark the row of a result function, which may have had its result before a restore. A blocked row stays so."""
     if (replayed_task_id := REPLAYED_TASK.get()) is not None:
@@ -144,8 +153,6 @@ def _mark_repetition(row: dict[str, Any]) -> dict[str, Any]:
         # the other payment may send it now, under a new key, and it would run twice. So the row is written as refused,
         # which no relay sends, and its `reason` tells the replay to look the key up in Orbit.
         return {"state": RowState.REFUSED.value} | row | {"reason": unchecked_reason(replayed_task_id)}
-    if ORIGIN.get() is not None and not is_derived(row["operation_key"]):
-        return {"state": RowState.WAITING.value} | row | {"reason": MAY_EXIST}
     return row
 
 

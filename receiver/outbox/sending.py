@@ -10,8 +10,8 @@ random key, that only holds until Orbit's retention removes the task.
 from __future__ import annotations
 
 import asyncio
-import time
 from datetime import UTC
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
@@ -19,9 +19,10 @@ import msgspec
 from orbit import tracing
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.errors import InvalidJSON
-from orbit.protocol.json.values import parse_time, unix_time_of
+from orbit.protocol.json.values import parse_time
 from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
+from receiver.core.records.outbox.identity import RowName, is_task_of_row
 from receiver.core.records.outbox.states import OTHER_ARGUMENTS, RowState, is_derived
 from receiver.outbox.outcome import AMBIGUOUS_QUEUE, DAMAGED, OLDER_THAN_RETENTION, classify_answer
 from receiver.outbox.records.claims import SendResult
@@ -40,8 +41,6 @@ if TYPE_CHECKING:
 
 OFFER_TIMEOUT_S: Final = 1.0
 """After this long, an offered task is also submitted by HTTP, because a task can block the worker's event loop."""
-_ID_CLOCK_SKEW_S: Final = 0.25
-"""A node whose clock is further behind ours costs a second request for each offered task."""
 
 
 class _Submission(NamedTuple):
@@ -79,6 +78,8 @@ class Sender:
         self._queue_id = client.credentials.queue_id
         self.hold_back: Callable[[], Awaitable[SendResult | None]] | None = None
         """Is called before each batch. If it returns an outcome, all rows get that, and none is sent."""
+        self.subscription_id: str | None = None
+        """With this, each task names its row, and a row only stands for a task that was made for it."""
 
     def are_for_other_workers(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
         if worker is None or not rows:
@@ -112,7 +113,7 @@ class Sender:
                 continue
             trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
             try:
-                tasks[row] = _Submission(row.key, decode_request(row.request, self._queue_id), trace)
+                tasks[row] = _Submission(row.key, self._decode(row), trace)
             except (InvalidJSON, msgspec.MsgspecError):
                 outcomes[row] = DAMAGED
         # If the worker cannot start them all, some wait anyway. One HTTP request then keeps their order, and lets
@@ -123,8 +124,16 @@ class Sender:
             outcomes |= await self._submit_by_http(remaining)
         return outcomes
 
+    def _decode(self, row: DueTask) -> SubmitTask:
+        task = decode_request(row.request, self._queue_id)
+        if self.subscription_id is None:
+            return task
+        return msgspec.structs.replace(task, outbox_row=RowName(self.subscription_id, row.row_id).text)
+
+    def _is_own_task(self, row: DueTask, name: RowName | None) -> bool:
+        return self.subscription_id is None or row.accepts_any_task or is_task_of_row(row.key, row.row_id, name)
+
     async def _submit_through_worker(self, worker: OwnWorker, tasks: _Tasks) -> dict[DueTask, SendResult]:
-        recently = time.time() - _ID_CLOCK_SKEW_S
         with tracing.submission(self._queue_id):
             offers = {
                 row: asyncio.wrap_future(offer)
@@ -134,12 +143,7 @@ class Sender:
             if offers:
                 await asyncio.wait(offers.values(), timeout=OFFER_TIMEOUT_S)
         task_ids = {row: offer.result() for row, offer in offers.items() if offer.done()}
-        # This answer does not say whether the task is new. If its id looks older than the offer, HTTP has the facts.
-        return {
-            row: SendResult(RowState.SUBMITTED, task_id=task_id)
-            for row, task_id in task_ids.items()
-            if task_id and unix_time_of(task_id) >= recently
-        }
+        return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in task_ids.items() if task_id}
 
     async def _submit_by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
         outcomes = {}
@@ -147,7 +151,11 @@ class Sender:
             task = tasks[row].task
             digest = (task.labels or {}).get(DIGEST_LABEL)
             outcomes[row] = classify_answer(
-                result, is_only_task=len(tasks) == 1, has_derived_key=is_derived(row.key), digest=digest
+                result,
+                is_only_task=len(tasks) == 1,
+                has_derived_key=is_derived(row.key),
+                digest=digest,
+                is_own=partial(self._is_own_task, row),
             )
             if digest is None and task.handler == DJANGO_TASK_HANDLER and outcomes[row].reason == OTHER_ARGUMENTS:
                 # Without a digest of the arguments, Orbit has compared the whole payload. That of a Django task has

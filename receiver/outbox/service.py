@@ -15,7 +15,6 @@ from receiver.core.setup.senders import TAKE_OVER_ADVICE, Senders, describe_othe
 from receiver.outbox.outcome import MAX_REASON_LENGTH, classify_answer
 from receiver.outbox.records.claims import SendResult
 from receiver.outbox.relay import CALL_TIMEOUT_S, Relay
-from receiver.outbox.reused_keys import hold_reused_keys
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
@@ -34,9 +33,7 @@ class RelayService(Relay, Service):
         removed_until = _nothing_removed if self._settings.embedded else losses.removed_until
         super().__init__(services.client, services.database.lanes, removed_until, services.draining)
         if not self._settings.embedded:  # an embedded Orbit loses its tasks together with their rows
-            self.hold_reused_keys = partial(
-                hold_reused_keys, services.client, services.database.lanes, self._settings.subscription_id
-            )
+            self._sender.subscription_id = self._settings.subscription_id
             self._sender.hold_back = self._hold_back_unless_sender
 
     async def start(self) -> None:

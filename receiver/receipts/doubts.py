@@ -14,13 +14,13 @@ from orbit.protocol.celery import PAYLOAD_VERSION
 from orbit.sdk.http.waiting import patiently
 from receiver.core.records import view_sql
 from receiver.core.records.access import RowReader
-from receiver.core.records.outbox.earlier_tasks import EARLIER_RERUN, parse_rows_without_task, query_rows_without_task
+from receiver.core.records.outbox.key_rows import EARLIER_RERUN, read_states
 from receiver.core.records.outbox.replayed import rerun_reason
 from receiver.core.records.outbox.states import is_derived
 from receiver.core.records.outbox.successors import RESUBMITTED_KEY_LABEL
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.adoption import RETRY_FOR_S
-from receiver.core.setup.lost_orders import refuse_results_of_lost_orders
+from receiver.core.restore.lost_rows import must_wait
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -42,27 +42,21 @@ class Doubts:
     """The methods raise OrbitError and NotCommitted. Safe to cancel and to repeat."""
 
     def __init__(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> None:
-        self._client, self._lanes, self._name = client, lanes, settings.consumer_name
+        self._client, self._lanes, self._settings = client, lanes, settings
         self._queue_id = settings.credentials.queue_id
         self._rows = RowReader(lanes, {"queue_id": self._queue_id}, CALL_TIMEOUT_S)
 
     async def apply_to(self, task: Task, event: Event) -> bool:
         """Whether the result has to wait, an earlier task's rows are lost, or the sender is yet to be replayed."""
-        if event.key is None:
-            return False
-        queries = query_rows_without_task(self._queue_id, [event.key])
-        rows = parse_rows_without_task(
-            await self._lanes.read(lambda tx: tx.together(*queries), budget_s=CALL_TIMEOUT_S)
-        )
-        assert rows is not None, "there is a key"
-        if refuse_results_of_lost_orders([event], rows):
+        if await must_wait(self._lanes, self._settings, event):
             return True
-        if not is_derived(event.key):
+        if event.key is None or not is_derived(event.key):
             return False
         if await self._rows.fetch(EARLIER_RERUN, first=rerun_reason(""), own=rerun_reason(event.task_id)):
             return True
         # A task commits before it reports, so its result can follow that of a task which it has sent.
-        return event.key not in rows.derived and not await self._are_senders_stored(task)
+        read = partial(read_states, queue_id=self._queue_id, keys=[event.key])
+        return not await self._lanes.read(read, budget_s=CALL_TIMEOUT_S) and not await self._are_senders_stored(task)
 
     async def _are_senders_stored(self, task: Task) -> bool:
         """For a task whose row in the outbox is not back. Only Celery names the task before: a parent, or a retry's."""
@@ -75,5 +69,7 @@ class Doubts:
             earlier |= {run.task_id for run in history.tasks if run.task_id < task.task_id}
         if not earlier:
             return False
-        views = await self._rows.fetch(view_sql.OUTCOMES, names=[self._name], task_ids=sorted(earlier))
+        views = await self._rows.fetch(
+            view_sql.OUTCOMES, names=[self._settings.consumer_name], task_ids=sorted(earlier)
+        )
         return earlier <= {task_id for task_id, *_ in views}

@@ -37,6 +37,7 @@ from receiver.core.records.outbox.transitions import DISCARD, REPLACE_REASON, WR
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.adoption import RETRY_FOR_S
 from receiver.core.restore.exemptions import read_exemptions
+from receiver.core.restore.lost_rows import must_wait
 from receiver.outbox.keys import derive_key
 from receiver.outbox.request import build_row
 from receiver.receipts.doubts import Doubts
@@ -78,7 +79,10 @@ class LostRows:
         for event in await self._never_stored(lacking) if lacking else ():
             task = await self._find_task(event)
             handler = self._replay_handler(task) if is_their_turn else None
-            is_doubtful = handler is not None and task is not None and await self._doubts.apply_to(task, event)
+            if handler and task:
+                is_doubtful = await self._doubts.apply_to(task, event)
+            else:
+                is_doubtful = await must_wait(self._lanes, self._settings, event)
             if handler and task and not is_doubtful and await self._writes_rows_again(handler, task, event):
                 await self._discard_rerun(event)
                 continue
@@ -140,14 +144,23 @@ class LostRows:
     async def _write(self, row: dict[str, Any], *, is_doubtful: bool) -> None:
         size = len(row["request"].encode())
         insert = WRITE_STEPS.of(
-            [row | {"queue_id": self._queue_id, "bytes": size, "state": RowState.REFUSED.value, "at": None}]
+            [
+                row
+                | {
+                    "queue_id": self._queue_id,
+                    "bytes": size,
+                    "state": RowState.REFUSED.value,
+                    "at": None,
+                    "row_id": None,
+                }
+            ]
         )
-        doubt = {"queue_id": self._queue_id, "keys": [row["key"]], "reason": row["reason"] + DOUBTFUL_ARGUMENTS}
+        reason = row["reason"] + (DOUBTFUL_ARGUMENTS if is_doubtful else "")
+        current = {"queue_id": self._queue_id, "keys": [row["key"]], "reason": reason}
 
         async def write(transaction: Transaction) -> None:
             await transaction.execute(insert)
-            if is_doubtful:  # the row can be older than the doubt
-                await transaction.execute(REPLACE_REASON, doubt)
+            await transaction.execute(REPLACE_REASON, current)  # the row can be older than the doubt, or its end
 
         await self._lanes.run_again(write, budget_s=CALL_TIMEOUT_S)
 

@@ -70,6 +70,9 @@ def leave_results(shop, names):
     delivered = names - EARLIER.keys()
     for name in delivered:
         shop.arrive(name, handler="fails")
+    if "requested" in names:
+        # For a delivery that is due, a button stores no request. So their backoff must outlast this function.
+        query(shop.platform, "UPDATE deliveries SET attempts = 6, epoch = 6")
     shop.consume_until(lambda: all(map(shop.entry, delivered)), "the refusals")
     if "requested" in names:
         shop.press("retry", "failed on request")

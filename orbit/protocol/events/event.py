@@ -87,6 +87,7 @@ class Event:
     `key` is the producer's operation key, and `labels` are those of the submission. A manual retry keeps both, and has
     the id of the task that it repeats in `retry_of`. These and `handler` are empty in some stored events.
     If the repeated task was a retry too, a result has the id of the task that began these retries in `first_task_id`.
+    In a result, `outbox_row` names the row of a receiver's outbox that has made the task.
     """
 
     event_id: str
@@ -109,6 +110,7 @@ class Event:
     handler: str | None = None
     retry_of: str | None = None
     first_task_id: str | None = None
+    outbox_row: str | None = None
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     effect_uncertain: bool
     text: str
@@ -169,6 +171,7 @@ class Event:
             handler=_added(data, "handler", lambda value, path: parse_name(value, path, max_length=128)),
             retry_of=_added(data, "retry_of", parse_id),
             first_task_id=_added(data, "first_task_id", parse_id),
+            outbox_row=_added(data, "outbox_row", parse_key),
             labels=_added(data, "labels", parse_labels) or {},
             effect_uncertain=read_flag(data.get("effect_uncertain", False), "event.effect_uncertain"),
             text=text.decode(),

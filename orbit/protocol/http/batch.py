@@ -64,6 +64,7 @@ class EarlierTask(Struct, frozen=True, gc=False, kw_only=True):
     created_at: Time
     same_payload: bool
     labels: dict[str, str] = {}
+    outbox_row: str | UnsetType = UNSET
 
 
 class SubmitVerdict(Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

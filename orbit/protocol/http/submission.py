@@ -99,6 +99,7 @@ def digest(request: SubmitTask, payload: strict.Value) -> str:
         del content["delay_ms"]
     if not request.labels:
         content.pop("labels", None)
+    content.pop("outbox_row", None)
     content["payload"] = payload
     return hashlib.sha256(strict.canonical(content)).hexdigest()
 

@@ -31,6 +31,7 @@ Id = Annotated[str, Meta(pattern="^[0-9a-f]{32}$", max_length=32)]
 Name = Annotated[str, Meta(pattern=_NAME, min_length=1, max_length=64)]
 HandlerName = Annotated[str, Meta(pattern=_NAME, min_length=1, max_length=128)]
 ConcurrencyKey = Annotated[str, Meta(pattern="^[!-~]+" + END, min_length=1, max_length=128)]
+OutboxRow = Annotated[str, Meta(pattern="^[!-~]+" + END, min_length=1, max_length=128)]
 Time = Annotated[
     str,
     Meta(
@@ -143,6 +144,8 @@ class SubmitTask(Struct, frozen=True, gc=False, kw_only=True, forbid_unknown_fie
     """POST /v1/tasks. The request cannot be changed after it was accepted.
 
     With `delay_ms` or `not_before`, the task becomes available later, and `task_timeout_ms` counts from then.
+
+    A receiver sets `outbox_row` to name the row of its outbox that has made the task. It is no part of the content.
     """
 
     queue_id: Id
@@ -159,6 +162,7 @@ class SubmitTask(Struct, frozen=True, gc=False, kw_only=True, forbid_unknown_fie
     priority: Annotated[int, Meta(ge=0, le=9)] = 0
     concurrency_key: ConcurrencyKey | UnsetType = UNSET
     labels: Labels | UnsetType = UNSET
+    outbox_row: OutboxRow | UnsetType = UNSET
 
     def __repr__(self) -> str:
         return f"SubmitTask(queue_id={self.queue_id!r}, handler={self.handler!r}, payload=…)"
@@ -192,6 +196,7 @@ class TaskOutline(Struct, frozen=True, gc=False, kw_only=True, omit_defaults=Tru
     error_code: str | UnsetType = UNSET
     cancel_requested_at: Time | UnsetType = UNSET
     completed_at: Time | UnsetType = UNSET
+    outbox_row: str | UnsetType = UNSET
 
 
 class Task(TaskOutline, frozen=True, gc=False, kw_only=True, omit_defaults=True):

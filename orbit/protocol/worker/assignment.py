@@ -39,6 +39,7 @@ class AssignedTask(Body):
     retry_of: Annotated[str | None, ID] = None
     key: Annotated[str | None, KEY] = None
     labels: Annotated[dict[str, str], LABELS] = field(default_factory=dict, hash=False)
+    outbox_row: Annotated[str | None, KEY] = None
     trace: Annotated[TraceContext | None, TRACE] = None
 
     def _check(self, path: str) -> None:

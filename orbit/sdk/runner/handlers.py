@@ -167,6 +167,7 @@ class TaskContext:
     - `effect_uncertain`: an earlier attempt may have had an effect that nobody has checked.
     - `concurrency_token`: grows each time the `concurrency_key` is given to an attempt. Pass it to the other system, so
       that it can refuse an older attempt.
+    - `outbox_row`: names the row of a receiver's outbox that has made the task. Only the receiver reads it.
     """
 
     task_id: str
@@ -182,6 +183,7 @@ class TaskContext:
     labels: dict[str, str] = field(default_factory=dict, hash=False)
     cancelled: Cancelled = field(default_factory=Cancelled, repr=False, compare=False)
     clock: Callable[[], float] = field(default=time.monotonic, repr=False, compare=False)
+    outbox_row: str | None = field(default=None, repr=False)
 
     @property
     def remaining_s(self) -> float:

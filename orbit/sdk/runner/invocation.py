@@ -66,6 +66,7 @@ def context_of(task: AssignedTask, attempt_id: str, deadline: float, cancelled: 
         retry_of=task.retry_of,
         key=task.labels.get(RERUN_LABEL, task.key),
         labels=task.labels,
+        outbox_row=task.outbox_row,
         cancelled=cancelled,
     )
 

@@ -31,6 +31,7 @@ def freeze(
     retry_of: str | None = None,
     first_task_id: str | None = None,
     labels: str | None = None,
+    outbox_row: str | None = None,
 ) -> str:
     """Return the event for one change as canonical JSON text, without members that do not apply.
 
@@ -46,7 +47,13 @@ def freeze(
         "state": change.state.value,
         "occurred_at": format_time(occurred_at),
     }
-    about = {"handler": handler, "key": key, "retry_of": retry_of, "first_task_id": first_task_id}
+    about = {
+        "handler": handler,
+        "key": key,
+        "retry_of": retry_of,
+        "first_task_id": first_task_id,
+        "outbox_row": outbox_row,
+    }
     event |= {name: value for name, value in about.items() if value is not None}
     if labels is not None:
         event["labels"] = msgspec.Raw(labels.encode())

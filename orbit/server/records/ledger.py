@@ -122,6 +122,7 @@ NEEDED: Final = (
     tasks.c.retry_of,
     tasks.c.operation_key,
     tasks.c.labels,
+    tasks.c.outbox_row,
 )
 """The columns of a task's row that `Ledger.write` needs."""
 _UNLEASED: Final = {
@@ -302,6 +303,7 @@ class Ledger:
             "retry_of": task.retry_of,
             "operation_key": task.key,
             "labels": strict.canonical(dict(request.labels)).decode() if request.labels else None,
+            "outbox_row": request.outbox_row or None,
             "trace_context": None if task.trace is None else task.trace.text,
             "state": change.state.value,
             "version": 1,
@@ -396,6 +398,7 @@ class Ledger:
             retry_of=task["retry_of"],
             first_task_id=first_task_id,
             labels=task["labels"],
+            outbox_row=task["outbox_row"] if change.event_type.value in RESULT_EVENT_TYPES else None,
         )
         self.batch.add(
             _INSERT_EVENTS,

@@ -118,6 +118,7 @@ tasks: Final = Table(
     trace_column("trace_context"),
     Column("operation_key", String(128), nullable=True),  # a manual retry has that of its first task
     Column("labels", MEDIUMTEXT, nullable=True),  # canonical JSON
+    Column("outbox_row", String(128), nullable=True),
     # The current state. Only the ledger writes these columns.
     Column("state", String(16, collation="ascii_bin"), nullable=False),
     Column("version", BIGINT(unsigned=True), nullable=False),

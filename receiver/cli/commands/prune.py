@@ -39,8 +39,6 @@ from receiver.core.command.run import (
 )
 from receiver.core.config.tls import warn_of_weak_tls
 from receiver.core.records.access import RowReader
-from receiver.core.records.outbox.earlier_tasks import note_pruning
-from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.restore.fence import Fence
@@ -48,10 +46,10 @@ from receiver.core.restore.gap import MissedKind, read_reports
 from receiver.core.restore.lost_tasks import CannotReadTasks
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.retention.cleaner import load_cleaners
-from receiver.core.retention.common import split_outbox_entries
 from receiver.core.retention.dependencies import Dependencies
 from receiver.core.retention.discards import find_unanswered
 from receiver.core.retention.horizon import find_in_orbit, read_horizon
+from receiver.core.retention.outbox import OutboxPruner
 from receiver.core.retention.owed import before_failing_results, refuse_during_rebuild, refuse_while_missed
 from receiver.core.retention.prune import PruneCounts, Pruner
 from receiver.core.settings import (
@@ -241,24 +239,17 @@ async def _prune_discarded(
 
 
 async def _prune_outbox(run: PruneRun, *, dry_run: bool, whole_tasks: bool) -> int | None:
-    """Delete the outbox's old, finished rows. Return their number, or None if nobody uses the outbox."""
+    """Prune the outbox's old, finished rows. Return their number, or None if nobody uses the outbox."""
     settings, dsn = run.settings, run.dsn
     async with Lane(settings.dsn, name="receiver-prune") as lane, Lane(dsn, name="receiver-prune") as delete_lane:
         outbox = Outbox(lane, settings.credentials.queue_id)
         if await outbox.summary() is None:
             return None
         count, before = 0, await outbox.now() - run.older_than
+        pruner = OutboxPruner(lane, delete_lane, settings.credentials.queue_id, await _rows_needed_since(settings))
         try:
             async for page in _removable_outbox_pages(settings, lane, before, whole_tasks=whole_tasks):
-                if dry_run:
-                    count += len(page)
-                    continue
-                if page:
-                    note = partial(note_pruning, queue_id=settings.credentials.queue_id, until=before)
-                    await lane.run(note, budget_s=CALL_TIMEOUT_S)
-                # Rows can be large, so the page is split by their sizes into batches for one transaction each.
-                for entries in await split_outbox_entries(RowReader(lane, {}, CALL_TIMEOUT_S), page):
-                    count += await delete_lane.run(partial(remove_entries, entries), budget_s=CALL_TIMEOUT_S)
+                count += await pruner.prune(page, dry_run=dry_run)
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise
@@ -266,6 +257,13 @@ async def _prune_outbox(run: PruneRun, *, dry_run: bool, whole_tasks: bool) -> i
                 f"old rows of the outbox stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE on it"
             )
         return count
+
+
+async def _rows_needed_since(settings: Settings) -> datetime | None:
+    if settings.embedded:  # it loses its tasks together with their rows, so no result is compared with its row
+        return None
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        return (await read_horizon(client)).oldest
 
 
 async def _removable_outbox_pages(

@@ -82,6 +82,7 @@ class _Request(NamedTuple):
     dry_run: bool
     yes: bool
     accepts_other_arguments: bool
+    accepts_lost_rows: bool
 
     @property
     def is_only_owed(self) -> bool:
@@ -111,6 +112,7 @@ def replay(
     unhandled: bool,
     everything: bool,
     accept_other_arguments: bool,
+    accept_lost_rows: bool,
     dry_run: bool,
     yes: bool,
 ) -> None:
@@ -129,7 +131,7 @@ def replay(
             f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago"
         )
     selections = [ReplaySelection(source, since, task_id) for source in sources]
-    request = _Request(selections, dry_run, yes, accept_other_arguments)
+    request = _Request(selections, dry_run, yes, accept_other_arguments, accept_lost_rows)
     counts = run_or_exit(_replay(settings, request))
     stored = f"applied={counts.applied} stale={counts.stale} refused={counts.refused}"
     skipped = f"duplicate={counts.duplicate} pruned={counts.pruned} discarded={counts.discarded}"
@@ -145,12 +147,7 @@ def replay(
         print_stderr(f"results that neither the inbox nor Orbit has any more, so your rows lack them: {counts.pruned}")
     if counts.gone:
         print_stderr(f"events that Orbit removed or discarded during the replay: {counts.gone}")
-    if counts.held_tasks:
-        print_stderr(
-            f"tasks that the replay has made, and that wait for a person: {counts.held_tasks}; see: receiver status"
-        )
-    if counts.changed_tasks:
-        print_stderr(f"tasks that had other arguments in the replay: {counts.changed_tasks}; see: receiver status")
+    _report_what_waits(counts)
     if counts.refused and not sources:
         fail("the handler has failed for some results; see the log above, correct it, and replay again", EXIT_FAILURE)
     if counts.refused:
@@ -163,6 +160,20 @@ def replay(
             f"Orbit has no result of task {task_id} for this subscription and credential, or only a discarded one,"
             " which no replay stores; for those, see: receiver quarantine list --all",
             EXIT_FAILURE,
+        )
+
+
+def _report_what_waits(counts: ReplayCounts) -> None:
+    if counts.held_tasks:
+        print_stderr(
+            f"tasks that the replay has made, and that wait for a person: {counts.held_tasks}; see: receiver status"
+        )
+    if counts.changed_tasks:
+        print_stderr(f"tasks that had other arguments in the replay: {counts.changed_tasks}; see: receiver status")
+    if counts.lost_rows:
+        print_stderr(
+            f"results that wait because the restore has lost their orders: {counts.lost_rows}. Put those back, or keep"
+            " their ids unused, and discard the result of any order whose id is taken. Then add --accept-lost-rows"
         )
 
 
@@ -197,6 +208,7 @@ async def _fetch(
 ) -> ReplayCounts:
     async with open_replay(client, settings, admission) as replayer:
         replayer.accepts_other_arguments = request.accepts_other_arguments
+        replayer.accepts_lost_rows = request.accepts_lost_rows
         pages = await _read_first_pages(replayer, request.selections)
         with progress("replaying", sum(page.total or 0 for page in pages.values())) as advance:
             for selection, page in pages.items():

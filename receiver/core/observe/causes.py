@@ -33,8 +33,9 @@ _MEANINGS: Final = {
     "MESSAGE_MISSING": "A restore has lost its arguments.",
     "ENDED_BEFORE": "It had already ended like this before Orbit was restored, so it has not run again.",
     "StaleArguments": (
-        "A replay has given this task, or possibly an earlier step, other values than before, so its arguments may name"
-        " another row. It has not run. If they are still right, retry it. Otherwise, resolve it, and send a new task."
+        "A restore has lost the order of this task, or a replay has given it or an earlier step other values, so its"
+        " arguments may name another row. It has not run. If they are still right, retry it. Otherwise, resolve it, and"
+        " send a new task."
     ),
     "RowsNotRolledBack": (
         "It has written a table without rollback, such as MyISAM's, and only those rows have stayed. Undo them, convert"

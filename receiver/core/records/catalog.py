@@ -30,6 +30,7 @@ class VisibleTable(NamedTuple):
 
     privileges: frozenset[str]
     indexes: frozenset[str]
+    columns: frozenset[str]
 
 
 async def read_visible_tables(transaction: Transaction) -> dict[str, VisibleTable]:
@@ -45,6 +46,7 @@ async def read_visible_tables(transaction: Transaction) -> dict[str, VisibleTabl
         visible[table] = VisibleTable(
             privileges=frozenset.intersection(*granted) if granted else frozenset(),
             indexes=frozenset(index for of_table, index in indexes.rows if of_table == table),
+            columns=frozenset(column for of_table, column, _ in columns.rows if of_table == table),
         )
     return visible
 

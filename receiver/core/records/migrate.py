@@ -1,9 +1,9 @@
 """Schema migration: bring the receiver's tables from the version that they have to the version of this program.
 
 Version 1 consists of the two tables of `schema.sql`. Each later step is one statement that also writes its version into
-the comment of its table, so a step that adds a table needs only the privilege CREATE. MySQL runs such a statement
+the comment of its table, so it needs only the privilege CREATE, or for a column ALTER. MySQL runs such a statement
 completely or not at all (manual, "Atomic Data Definition Statement Support"). So after a crash at any moment, the
-highest version in a comment is correct, and the next run continues from there.
+comments are correct, and the next run continues from there.
 
 A named lock keeps the migrations and each `init` of one database apart. It belongs to the lane's session, so a process
 that dies releases it. On OceanBase, that takes up to a minute.
@@ -11,11 +11,14 @@ that dies releases it. On OceanBase, that takes up to a minute.
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from importlib import resources
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit.error_numbers import LOCK_WAIT_TIMEOUT, TABLE_DENIED
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
 from orbit.mysql.errors import DatabaseError
@@ -24,7 +27,7 @@ from orbit.mysql.statement import Statement
 from orbit.mysql.times import LaneTimes
 from receiver.core.records.access import sql
 from receiver.core.records.dialect import ddl_for
-from receiver.core.records.indexes import add_index, read_missing_indexes
+from receiver.core.records.indexes import LOCK_TRIES, PAUSE_S, add_index, read_missing_indexes
 from receiver.core.records.schema import SHAPES, metadata, shapes_of, statements_in
 
 if TYPE_CHECKING:
@@ -36,7 +39,7 @@ LOCK_TIMEOUT_S: Final = 50
 """Long enough for a slow server to create all tables, and below the limit of the statement that waits."""
 CALL_TIMEOUT_S: Final = 60.0
 
-SCHEMA_TIMES: Final = LaneTimes(statement_s=CALL_TIMEOUT_S)
+SCHEMA_TIMES: Final = LaneTimes(statement_s=CALL_TIMEOUT_S, metadata_lock_s=1)
 _LOCK: Final = sql("SELECT GET_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32)), $seconds)")
 _READ_COMMENT: Final = sql(
     "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = $table"
@@ -51,22 +54,34 @@ class MigrationRefused(Exception):
 class MigrationStep(NamedTuple):
     """The change from the previous version to `version`.
 
-    `shapes` are the tables that it creates or changes, as they are afterwards.
+    `shapes` are the tables that it creates or changes, as they are afterwards. `column` is the one that it adds.
     """
 
     version: int
     effect: str
     statement: Statement
     shapes: Mapping[str, TableShape]
+    column: str | None = None
 
 
 def _read_steps() -> Iterator[MigrationStep]:
-    for file in resources.files("receiver.core.records").joinpath("migrations").iterdir():
-        if match := re.fullmatch(r"(\d+)-[\w-]+\.sql", file.name):
-            (text,) = statements_in(file.read_text(encoding="utf-8"))
-            table = metadata.tables[table_created_by(text)]
-            statement = Statement(text.removesuffix(";").replace("%", "%%"))
-            yield MigrationStep(int(match[1]), f"create the table {table.name}", statement, shapes_of(table))
+    """Yield the newest first, because a table's shape lacks the columns that later steps add."""
+    folder = resources.files("receiver.core.records").joinpath("migrations")
+    files = {int(file.name.partition("-")[0]): file for file in folder.iterdir() if file.name.endswith(".sql")}
+    shapes = shapes_of(*metadata.tables.values())
+    for version in sorted(files, reverse=True):
+        (text,) = statements_in(files[version].read_text(encoding="utf-8"))
+        statement = Statement(text.removesuffix(";").replace("%", "%%"))
+        if added := re.match(r"ALTER TABLE (\w+)\s+ADD COLUMN (\w+) ", text):
+            table, column = added.groups()
+            yield MigrationStep(
+                version, f"add {column} to the table {table}", statement, {table: shapes[table]}, column
+            )
+            earlier_columns = {name: shape for name, shape in shapes[table].columns.items() if name != column}
+            shapes[table] = replace(shapes[table], columns=earlier_columns)
+        else:
+            table = table_created_by(text)
+            yield MigrationStep(version, f"create the table {table}", statement, {table: shapes[table]})
 
 
 def table_created_by(text: str) -> str:
@@ -76,15 +91,15 @@ def table_created_by(text: str) -> str:
 
 
 STEPS: Final = tuple(sorted(_read_steps(), key=lambda step: step.version))
-"""Each step only adds. Never change one that was released."""
+"""Each step only adds. A released table only changes by a further step, which its CREATE TABLE then includes."""
 
 
 async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationStep] = STEPS) -> Sequence[MigrationStep]:
     """Run the missing steps and return them. With `check`, change nothing, and return what is missing.
 
-    A missing index counts as a step. The account needs SELECT, CREATE, and for an index INDEX. Raises MigrationRefused
-    if an operator has to act, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to
-    cancel and repeat.
+    A missing index counts as a step. The account needs SELECT, CREATE, ALTER, and for an index INDEX. Raises
+    MigrationRefused if an operator has to act, and NotCommitted or CommitUnconfirmed if a statement failed or got no
+    answer. Safe to cancel and repeat.
     """
     async with Lane(dsn, SCHEMA_TIMES, name="receiver-migrate") as lane:
         applied: list[MigrationStep] = []
@@ -103,8 +118,26 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
             # Without this check, a step that has not set its version would run for ever.
             if applied and missing[0] is applied[-1]:
                 raise MigrationRefused(f"the step to version {missing[0].version} has not set the version; report this")
-            await execute_ddl(lane, missing[0].statement, budget_s=CALL_TIMEOUT_S)
+            await _run_step(lane, missing[0])
             applied.append(missing[0])
+
+
+async def _run_step(lane: Lane, step: MigrationStep) -> None:
+    """A table that is in use is only waited for briefly, and then again; see `indexes`."""
+    for tries in range(1, LOCK_TRIES + 1):
+        try:
+            await execute_ddl(lane, step.statement, budget_s=CALL_TIMEOUT_S)
+        except DatabaseError as error:
+            if step.column and error.errno == TABLE_DENIED:
+                raise MigrationRefused(
+                    f"the account may not {step.effect}. Repeat this with one that also has the privilege ALTER, or"
+                    f" have an administrator run in this database:\n{step.statement.text};"
+                ) from None
+            if error.errno != LOCK_WAIT_TIMEOUT or tries == LOCK_TRIES:
+                raise
+            await asyncio.sleep(PAUSE_S)
+        else:
+            return
 
 
 async def _index_steps(lane: Lane, version: int) -> dict[str, MigrationStep]:
@@ -171,7 +204,7 @@ async def _check_and_read_version(transaction: Transaction, steps: Sequence[Migr
 
 
 async def _read_version(transaction: Transaction) -> int:
-    """Return the highest version in a comment. If a step's table was dropped, return the version before that step."""
+    """Return the highest version in a comment. If a step's table is missing or older, return the one before it."""
     version = 1
     for step in STEPS:
         for table in sorted(step.shapes.keys() - SHAPES.keys()):
@@ -184,5 +217,7 @@ async def _read_version(transaction: Transaction) -> int:
                     f"the comment of {table} does not say which version the tables have, such as"
                     f" 'Result Inbox, version {step.version}'; set it back"
                 )
+            if int(match[1]) < step.version:
+                return min(version, step.version - 1)
             version = max(version, int(match[1]))
     return version

@@ -1,10 +1,10 @@
 """The receiver's tables as SQLAlchemy Core: the two of `schema.sql`, and those that `migrate` adds.
 
 Users create tables from `metadata`, so it is complete, down to the column comments, which are in Chinese in the
-database too. A test compares it with the SQL in a real database. A new table needs a `Table` here, a file in
-`migrations/`, and a migration in `receiver/django/migrations/`.
+database too. A test compares it with the SQL in a real database. A new table or column must be here, and needs a
+file in `migrations/` and a migration in `receiver/django/migrations/`.
 
-A table's comment, "Result Inbox, version N", names the migration that has added it.
+A table's comment, "Result Inbox, version N", names the last migration that has changed it.
 
 Times are in UTC.
 """
@@ -141,8 +141,9 @@ receiver_outbox: Final = Table(
     Column("reason", String(500), nullable=True, comment="最近一次未能提交的原因，不含任务内容"),
     _time_column("created_at", comment="写入或由人重试的时间，数据库时钟的 UTC"),
     _time_column("due_at", comment="等待中的行是下次尝试的时间，其他行是进入该状态的时间"),
+    Column("row_id", String(64), nullable=True, comment="本行的标识，任务及其结果凭它指认本行；旧版本写入的行为 NULL"),
     Index("by_state", "state", "queue_id", "due_at"),
-    comment="Result Inbox, version 4",
+    comment="Result Inbox, version 18",
     **_OPTIONS,
 )
 

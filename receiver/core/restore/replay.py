@@ -51,14 +51,16 @@ from receiver.core.inbox.queue import InboxQueue
 from receiver.core.inbox.store import Store
 from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.core.quarantine.rows import Quarantine, QuarantineFull
-from receiver.core.records.outbox.earlier_tasks import read_states
+from receiver.core.records.outbox.identity import RowName
+from receiver.core.records.outbox.key_rows import read_states
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.core.records.outbox.states import RowState, is_derived
 from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.restore.adoption import ADOPTED_SOURCES, RETRY_FOR_S, Adoption
 from receiver.core.restore.deliveries import filter_by_state, find_retried
 from receiver.core.restore.exemptions import read_exemptions
-from receiver.core.setup.lost_orders import FOR_OTHER_ARGUMENTS
+from receiver.core.restore.lost_rows import accept_lost_rows
+from receiver.core.setup.lost_orders import CAUSE_MISSING, FOR_OTHER_ARGUMENTS, ROW_LOST
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -72,7 +74,7 @@ if TYPE_CHECKING:
 
 FIRST_READ_SIZE: Final = 64
 _LOOK_AHEAD: Final = 128
-"""The number of derived keys that are looked up to find the end of a wave."""
+"""The number of keys that are looked up to find the end of a wave."""
 
 _log: Final = get_logger("receiver.restore.replay")  # users' filters know this name
 
@@ -93,6 +95,7 @@ class ReplayCounts:
     - `held_tasks` are those that the handler has submitted again, and that wait for an operator because Orbit is not
       known to have them. It also counts the tasks whose own rows are lost.
     - `changed_tasks` are all that wait for an operator because Orbit has them with other arguments.
+    - `lost_rows` counts the refused results whose tasks' rows in the outbox are lost.
     """
 
     listed: int = 0
@@ -107,6 +110,7 @@ class ReplayCounts:
     removed_until: datetime | None = None
     held_tasks: int = 0
     changed_tasks: int = 0
+    lost_rows: int = 0
 
 
 class _ListedEvent(NamedTuple):
@@ -168,6 +172,8 @@ class Replay:
         self._outbox = Outbox(side_lanes, settings.credentials.queue_id)
         self.accepts_other_arguments = False
         """Whether the operator wants the results of tasks that Orbit has with other arguments than the outbox."""
+        self.accepts_lost_rows = False
+        """Whether the operator wants those of tasks whose rows in the outbox are lost."""
 
     async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
         list_replay = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
@@ -187,6 +193,8 @@ class Replay:
         """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
         held_before, self.counts.changed_tasks = self.counts.held_tasks, 0
         if not dry_run:
+            if self.accepts_lost_rows:
+                await patiently(partial(accept_lost_rows, self._client, self._side_lanes, self._settings), RETRY_FOR_S)
             await self._prepare_checks()
             # A receiver may store these results as soon as no others are missing, and that would hide their loss.
             await self._check_undelivered(selection, is_their_turn=False)
@@ -226,16 +234,18 @@ class Replay:
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed
         if self.accepts_other_arguments and not dry_run:
-            await self._accept_remaining()
+            await self._outbox.accept_other_arguments()  # also the tasks without a replayed result
+            self.counts.changed_tasks = 0
+            await self._request_retries(FOR_OTHER_ARGUMENTS, CAUSE_MISSING)
+        if self.accepts_lost_rows and not dry_run:
+            await self._request_retries(ROW_LOST, CAUSE_MISSING)
         if held := self.counts.held_tasks - held_before:
             _log.error("replayed tasks wait for a person", count=held, command="receiver status")
 
-    async def _accept_remaining(self) -> None:
-        """Also accept the tasks without a replayed result, and have the receivers retry what they have refused."""
-        await self._outbox.accept_other_arguments()
-        self.counts.changed_tasks = 0
+    async def _request_retries(self, *reasons: str) -> None:
+        """Have the receivers retry what they have refused for these reasons."""
         entries = await self._quarantine.list_open(2 * MAX_EVENTS)  # the quarantine can exceed MAX_EVENTS a little
-        if delivery_ids := [entry.delivery_id for entry in entries if entry.detail == FOR_OTHER_ARGUMENTS]:
+        if delivery_ids := [entry.delivery_id for entry in entries if entry.detail in reasons]:
             await self._quarantine.request_retry(delivery_ids)
 
     async def _prepare_checks(self) -> None:
@@ -355,14 +365,14 @@ class Replay:
             await self._store_wave(wave)
 
     async def _size_of_next_wave(self, events: list[_ListedEvent]) -> int:
-        """A wave ends before a derived task whose row one of the wave's results may yet write or release.
+        """A wave ends before a follow-up task whose row one of the wave's results may yet write or release.
 
         It also ends before a task that has written rows itself, because a check may write those again.
         """
         events = [events[0], *takewhile(lambda listed: claimed_in(listed.event.text) is None, events[1:])]
-        keys = (listed.event.key for listed in events)
-        derived = ((position, key) for position, key in enumerate(keys) if position and key and is_derived(key))
-        if not (ahead := dict(islice(derived, _LOOK_AHEAD))):
+        keys = (_key_of_follow_up(listed.event) for listed in events)
+        follow_ups = ((position, key) for position, key in enumerate(keys) if position and key)
+        if not (ahead := dict(islice(follow_ups, _LOOK_AHEAD))):
             return len(events)
         read = partial(read_states, queue_id=self._settings.credentials.queue_id, keys=list(ahead.values()))
         states = await self._side_lanes.read(read, budget_s=CALL_TIMEOUT_S)
@@ -415,6 +425,7 @@ class Replay:
             entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error
         )
         self.counts.refused += 1
+        self.counts.lost_rows += refused.detail == ROW_LOST
         self.adoption.note_refused(entry)
         kept = True
         try:
@@ -431,6 +442,11 @@ class Replay:
             reason=refused.detail,
             quarantined=kept,
         )
+
+
+def _key_of_follow_up(event: Event) -> str | None:
+    name = RowName.parse(event.outbox_row)
+    return event.key if is_derived(event.key or "") or (name is not None and name.follows_result) else None
 
 
 def _order_versions(events: list[_ListedEvent]) -> list[_ListedEvent]:

@@ -3,6 +3,7 @@
 A *cleanup* deletes one kind of old row. A manual retry's *original* is the task that it repeats.
 
 prune           the command's deletion of old results, or of all rows of old tasks
+outbox          the command's pruning of the outbox
 retention       the worker's periodic job, which deletes old tasks first in Orbit, and then here
 sweep           one pass of that job over the inbox, the views, the quarantine and the outbox
 requirements    checks the privileges, permissions and indexes that retention needs

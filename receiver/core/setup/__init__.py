@@ -13,7 +13,7 @@ startup        checks the server's settings and the tables' structure
 time_zone      refuses a handler whose time zone would be a guess
 probe          tests that the database can store and commit events
 admission      repeats the checks whose answers can change while a receiver runs
-lost_orders    finds the results whose key a new task has reused (no I/O)
+lost_orders    finds the results whose rows in the outbox a restore has lost (no I/O)
 connections    warns if the account's connection limit is too low
 patches        warns or refuses if a library lacks what one of our patches replaces
 advice         says how to fix each problem (no I/O)

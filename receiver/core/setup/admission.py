@@ -1,8 +1,8 @@
 """Check, on each new connection and in each transaction that stores events, that this receiver may still store them.
 
 While a receiver runs, the DSN can start to point to another database, a backup can be restored, the receiver can be
-renamed or get a handler, old tasks can be pruned, a table of the handler can be rebuilt, and a new task can reuse the
-key of a result.
+renamed or get a handler, old tasks can be pruned, a table of the handler can be rebuilt, and a result's own row in the
+outbox can be lost.
 
 An instance or a command that changes the name or the handler, prunes tasks or rebuilds, first commits a *note*, which
 is a named value in `receiver_state`. A storing transaction reads the notes after it has written the inbox and the
@@ -25,14 +25,13 @@ from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.json.values import parse_time
 from receiver.core.inbox.attempts import FIRST_DELIVERIES
 from receiver.core.inbox.calls import left_rows
-from receiver.core.inbox.outcome import ProbablyHandled
+from receiver.core.inbox.outcome import InvalidEvent, ProbablyHandled
 from receiver.core.records import quarantine, state, unhandled
-from receiver.core.records.outbox.earlier_tasks import parse_rows_without_task, query_rows_without_task
+from receiver.core.records.outbox.key_rows import parse_key_rows, query_key_rows
 from receiver.core.records.rebuilds import HOLD_NOTE, parse_hold
 from receiver.core.records.state import SHARED_OWNER
-from receiver.core.setup import names
+from receiver.core.setup import lost_orders, names
 from receiver.core.setup.binding import HANDLER_NOTE, identify_database
-from receiver.core.setup.lost_orders import refuse_results_of_lost_orders
 from receiver.core.setup.patches import require_write_guards
 from receiver.core.setup.time_zone import check_time_zone
 
@@ -123,7 +122,7 @@ class Admission:
     def requested(self, *event_ids: str | None, are_named: bool = False) -> Iterator[None]:
         """While the context is open, admit these events however old they are, because an operator has asked for them.
 
-        If they `are_named` by their ids, and not just some of many, admit them also with a reused key.
+        If they `are_named` by their ids, and not just some of many, admit them also without their rows in the outbox.
         """
         self._requested |= dict.fromkeys(event_ids, are_named)
         try:
@@ -152,26 +151,32 @@ class Admission:
             queries.append((quarantine.WITH_DETAIL_AMONG, parameters))
         # An embedded Orbit loses its tasks together with their rows in the outbox.
         if queries and settings.handler is not None and not settings.embedded:
-            queries += query_rows_without_task(settings.scope["queue_id"], (event.key for event in events))
+            queries += query_key_rows(settings.scope["queue_id"], (event.key for event in events))
         return queries
 
     def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> dict[str, Exception]:
-        """Raise Refusal like `check`, or return the errors of events that are too old, or whose key was reused."""
+        """Raise Refusal like `check`, or return the errors of events that are too old, or whose order is in doubt."""
         pruned_until = self._judge_notes(answers[:1])
         errors: dict[str, Exception] = {}
         if retried := self._retried_without_operator(events):
             notes, held, *others = answers
             errors = {event_id: left_rows.still_held(retried[event_id], detail) for event_id, detail in held.rows}
             answers = [notes, *others]
-        if rows := parse_rows_without_task(answers[1:]):
-            unnamed = (event for event in events if not self._requested.get(event.event_id))
-            errors |= refuse_results_of_lost_orders(unnamed, rows)
+        if len(answers) > 1:
+            errors |= self._find_doubts(answers, events)
         if pruned_until is None or self._settings.handler is None:
             return errors
         # Pruning has deleted the inbox rows of events this old, so the inbox cannot recognise such an event as a
         # duplicate, and the handler would get it twice. Only an Orbit that was restored from a backup delivers one.
         too_old = {event.event_id for event in events if event.occurred_at <= pruned_until}
         return errors | {event_id: ProbablyHandled(_PRUNED_REASON) for event_id in too_old - self._requested.keys()}
+
+    def _find_doubts(self, answers: Sequence[Answer], events: Sequence[Event]) -> dict[str, InvalidEvent]:
+        of_notes, *of_keys = (answer.rows for answer in answers)
+        values = {name: value for owner, name, value in of_notes if owner == SHARED_OWNER}
+        notes, rows = lost_orders.OutboxNotes.parse(values, self._settings.subscription_id), parse_key_rows(*of_keys)
+        unnamed = (event for event in events if not self._requested.get(event.event_id))
+        return {event.event_id: doubt for event in unnamed if (doubt := lost_orders.find_doubt(event, rows, notes))}
 
     def _retried_without_operator(self, events: Sequence[Event]) -> dict[str, Event]:
         """Return, by their ids, the events whose earlier call may have left rows; see `left_rows`."""
@@ -192,7 +197,14 @@ class Admission:
         parameters = {
             "owners": [self._settings.consumer_name, SHARED_OWNER, *self.earlier_names],
             "queue_id": self._settings.scope["queue_id"],
-            "names": [HANDLER_NOTE, HOLD_NOTE, unhandled.SINCE_NOTE, state.TASKS_PRUNED_UNTIL, self._names_note],
+            "names": [
+                HANDLER_NOTE,
+                HOLD_NOTE,
+                unhandled.SINCE_NOTE,
+                state.TASKS_PRUNED_UNTIL,
+                self._names_note,
+                *lost_orders.NOTES,
+            ],
         }
         return [(state.OF_OWNERS, parameters)] if self._reads_notes else []
 

@@ -74,7 +74,7 @@ async def _has_all_tables(lane: Lane) -> bool:
 async def _create_tables(lane: Lane) -> None:
     await _refuse_existing_tables(lane)
     try:
-        for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS)):
+        for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS if not step.column)):
             await execute_ddl(lane, statement, budget_s=CALL_TIMEOUT_S)
     except NotCommitted as error:
         if error.errno == TABLE_EXISTS:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 _Senders: TypeAlias = dict[str, str | None]
 """By receiver name, its subscription's id, or None if it leaves the outbox to others."""
-_NOTE: Final = "outbox_senders"
+NOTE: Final = "outbox_senders"
 
 TAKE_OVER_ADVICE: Final = (
     "keep a receiver of that application running, or give this one its credentials. To submit with this application"
@@ -49,6 +49,10 @@ _MAY_HAVE_BEEN_SENT: Final = (
 
 def describe_other_senders(names: Sequence[str]) -> str:
     return f"this receiver leaves the outbox to another Orbit application, that of {', '.join(names)}"
+
+
+def subscription_ids_in(note: str | None) -> list[str]:
+    return [subscription_id for subscription_id in _decode(note).values() if subscription_id]
 
 
 async def require_submit_permission(client: OrbitClient) -> None:
@@ -139,15 +143,15 @@ class Senders:
 
     async def _replace(self, transaction: Transaction, before: _Senders, after: _Senders, *, sets_aside: bool) -> None:
         """Do nothing if the record has changed."""
-        if _decode(await state.setdefault(transaction, self._scope, _NOTE, "")) == before:
-            await state.write(transaction, self._scope, _NOTE, msgspec.json.encode(after).decode())
+        if _decode(await state.setdefault(transaction, self._scope, NOTE, "")) == before:
+            await state.write(transaction, self._scope, NOTE, msgspec.json.encode(after).decode())
             if sets_aside:
                 await transaction.execute(
                     REFUSE_WAITING, {"queue_id": self._scope["queue_id"], "reason": _MAY_HAVE_BEEN_SENT}
                 )
 
     async def _read(self) -> _Senders:
-        read = partial(state.read, scope=self._scope, name=_NOTE)
+        read = partial(state.read, scope=self._scope, name=NOTE)
         return _decode(await self._lane.read(read, budget_s=self._budget_s))
 
     async def _read_after_take_over(self, commit: Commit) -> _Senders:
@@ -155,7 +159,7 @@ class Senders:
         texts: list[str | None] = []
 
         async def read(transaction: Transaction) -> None:
-            texts.append(await state.read_after_writer(transaction, self._scope, _NOTE))
+            texts.append(await state.read_after_writer(transaction, self._scope, NOTE))
 
         async def read_on_mysql(transaction: Transaction) -> None:
             if not transaction.is_oceanbase:

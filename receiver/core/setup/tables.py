@@ -23,7 +23,7 @@ from receiver.core.setup import StartRefused
 from receiver.core.setup.startup import INIT_ADVICE, DatabaseRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from sqlalchemy import Table
 
@@ -81,12 +81,11 @@ async def with_mode(settings: S, *, writes: Collection[Table] = (), inbox_suffic
 def find_refusal(visible: Mapping[str, VisibleTable], writes: Collection[str], account: Account) -> str | None:
     """Return what is missing, and what to do about it, or None. No I/O."""
     grant = account.grant(", ".join(_WRITING if writes else _READING))
-    if missing := [(step.version, name) for step in STEPS for name in step.shapes if name not in visible]:
-        version, name = missing[0]
+    for version, name in _find_missing(visible):
         return (
             f"this release needs version {STEPS[-1].version} of the receiver's tables, but the account only sees"
             f" version {version - 1}, which lacks {name}. Run `receiver migrate`, unless a backup is being restored:"
-            " then wait until that is over, and run `receiver replay --missing`. If the table exists, as an"
+            " then wait until that is over, and run `receiver replay --missing`. If that exists, as an"
             f" administrator run: {grant}"
         )
     for name, table in visible.items():
@@ -96,3 +95,13 @@ def find_refusal(visible: Mapping[str, VisibleTable], writes: Collection[str], a
     for index in find_missing_indexes(visible):
         return f"{index.table} lacks the index {index.name}; run: receiver migrate"
     return None
+
+
+def _find_missing(visible: Mapping[str, VisibleTable]) -> Iterator[tuple[int, str]]:
+    """Yield the tables and columns that the account does not see, each with the version that has added it."""
+    for step in STEPS:
+        for table in step.shapes:
+            if table not in visible:
+                yield step.version, table
+            elif step.column and step.column not in visible[table].columns:
+                yield step.version, f"{table}.{step.column}"

@@ -28,7 +28,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
 from receiver.core.records.access import sql
-from receiver.core.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, OTHER_ARGUMENTS, RowState, valid_time
+from receiver.core.records.outbox.states import (
+    HAS_VALID_KEY,
+    NO_QUEUE,
+    OTHER_ARGUMENTS,
+    SAME_WORK,
+    RowState,
+    valid_time,
+)
 from receiver.core.records.outbox.transitions import (
     CLAIM,
     CLAIM_IN_PLACE,
@@ -74,9 +81,10 @@ _ANY_BLOCKED_WITH_DUE_AT: Final = (
 _TASK_COLUMNS: Final = (
     f"{_KEY_AND_DIGEST}, IF(LENGTH(request) <= $bytes, {_REQUEST}, ''), LENGTH(request), CAST(trace AS BINARY),"
     " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL,"
-    " CAST(due_at AS BINARY), CAST(handler AS BINARY)"
+    " CAST(due_at AS BINARY), CAST(handler AS BINARY), CAST(row_id AS BINARY),"
+    f" task_id IS NOT NULL OR CAST(reason AS BINARY) <=> '{SAME_WORK}'"
 )
-_NO_TASK_COLUMNS: Final = ", ".join(["NULL"] * 9)
+_NO_TASK_COLUMNS: Final = ", ".join(["NULL"] * 11)
 
 
 def _union_due_rows(queue_number: int, queue_sql: str) -> str:
@@ -92,7 +100,7 @@ def _union_due_rows(queue_number: int, queue_sql: str) -> str:
 # `DueTask`. Each row has NULLs in the parts that it does not use:
 #
 #                    queue number      executed, receivers_json, leader, needs_check, has_blocked     DueTask
-#     the summary    NULL              the values (the first two only in some polls)                  9 NULLs
+#     the summary    NULL              the values (the first two only in some polls)                  11 NULLs
 #     a due row      0 ($own), 1 ('')  5 NULLs                                                        the values
 _SUMMARY_COLUMNS: Final = (
     f"IS_USED_LOCK($lock), EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= UTC_TIMESTAMP(6)),"
@@ -133,6 +141,8 @@ class DueTask(NamedTuple):
 
     `request` is empty if the query has left it out because of its `size`. `old_since` is the row's `created_at` if it
     is older than a day, which is Orbit's shortest `retention_days`, and otherwise None.
+
+    The row `accepts_any_task` with its key if it has stood for one before, or if an operator has said so.
     """
 
     key: str
@@ -144,15 +154,14 @@ class DueTask(NamedTuple):
     has_chosen_queue: bool
     due_at: bytes
     handler: bytes
+    row_id: str | None = None
+    accepts_any_task: bool = False
 
 
 class SendResult(NamedTuple):
-    """If Orbit already had the task, `existed_since` is its creation, by Orbit's clock."""
-
     state: RowState
     reason: str | None = None
     task_id: str | None = None
-    existed_since: datetime | None = None
 
 
 class InPlaceClaim(NamedTuple):
@@ -249,7 +258,8 @@ def _parse_poll(rows: Sequence[Sequence[Any]], queue_id: str) -> PollResult:
 
 def _parse_task(columns: Sequence[Any]) -> DueTask:
     row = DueTask._make(columns)
-    return row._replace(old_since=row.old_since and valid_time(row.old_since))
+    row_id = columns[-2] and columns[-2].decode(errors="replace")
+    return row._replace(old_since=row.old_since and valid_time(row.old_since), row_id=row_id)
 
 
 def _or_null(keys: Sequence[str]) -> list[Any]:

@@ -1,8 +1,8 @@
 """The SQL text of a task's INSERT into the outbox, and what it does if the task's idempotency key exists already.
 
 If the existing row is the same task, nothing changes. If it is another task, the statement assigns NULL to a NOT NULL
-column on purpose, so MySQL refuses it with error 1048. A discarded row has given up its key, so the new task replaces
-it. What counts as the same task depends on the sender:
+column on purpose, so MySQL refuses it with error 1048. A discarded or pruned row has given up its key, so the new task
+replaces it. What counts as the same task depends on the sender:
 
 - For `outbox.task`, it is the whole request (`_BY_CONTENT`). Releases up to 0.4.0 had another default timeout, so for a
   task without a timeout, the digest that they would have stored is accepted too (`_BY_EITHER_CONTENT`).
@@ -20,7 +20,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from orbit.protocol.keys import ARGUMENTS_LABEL
-from receiver.core.records.outbox.states import RowState
+from receiver.core.records.outbox.states import IS_PRUNED, RowState
 
 CompanionWrite: TypeAlias = tuple[str, Mapping[str, Any]]
 """A statement that accompanies a task's INSERT into the outbox: SQL with `%(name)s`, and its parameters.
@@ -37,7 +37,7 @@ For an encrypted task, the label has one digest for each of the sender's encrypt
 """
 DIGEST_LENGTH: Final = 16
 
-_IS_DISCARDED: Final = f"receiver_outbox.state = '{RowState.DISCARDED}'"
+_IS_FREE: Final = f"(receiver_outbox.state = '{RowState.DISCARDED}' OR {IS_PRUNED})"
 _SAME_CONTENT: Final = "receiver_outbox.request_sha256 = new.request_sha256"
 # No column has a digest of the payload alone, so the SQL cuts it out of the stored request. The first match of
 # BEFORE_PAYLOAD is the right one, because only names precede it, and they contain no quotes.
@@ -64,13 +64,15 @@ _SAME_DIGEST: Final = (
 
 
 def _build_upsert(is_same_task: str) -> str:
-    # MySQL assigns from left to right, and each IF must still see the old state. So `state` is assigned last.
+    # MySQL assigns from left to right, and _IS_FREE must see the old row. So the two columns that it reads come last,
+    # and the second of them goes by whether the request was replaced.
+    replaced = ("handler", "request", "trace", "row_id", "reason", "created_at", "due_at", "state")
     return (
         "AS new ON DUPLICATE KEY UPDATE request_sha256 ="
-        f" IF({_IS_DISCARDED}, new.request_sha256, IF({is_same_task}, receiver_outbox.request_sha256, NULL)), "
-    ) + ", ".join(
-        f"{name} = IF({_IS_DISCARDED}, new.{name}, receiver_outbox.{name})"
-        for name in ("handler", "request", "request_bytes", "trace", "reason", "created_at", "due_at", "state")
+        f" IF({_IS_FREE}, new.request_sha256, IF({is_same_task}, receiver_outbox.request_sha256, NULL)), "
+        + "".join(f"{name} = IF({_IS_FREE}, new.{name}, receiver_outbox.{name}), " for name in replaced)
+        + f"request_bytes = IF({_IS_FREE} OR receiver_outbox.request = new.request,"
+        " new.request_bytes, receiver_outbox.request_bytes)"
     )
 
 
@@ -81,8 +83,8 @@ _BY_DIGEST: Final = _build_upsert(_SAME_DIGEST)
 
 _INSERT: Final = (
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
-    " state, reason, created_at, due_at) VALUES (%(operation_key)s, %(queue_id)s, %(handler)s, UNHEX(%(request_hex)s),"
-    " %(request_bytes)s, %(request_sha256)s, %(trace)s, {}, UTC_TIMESTAMP(6),"
+    " row_id, state, reason, created_at, due_at) VALUES (%(operation_key)s, %(queue_id)s, %(handler)s,"
+    " UNHEX(%(request_hex)s), %(request_bytes)s, %(request_sha256)s, %(trace)s, %(row_id)s, {}, UTC_TIMESTAMP(6),"
     " SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(head_start_s)s SECOND)) "
 )
 """`{}` stands for the state and the reason. `due_at` is backdated by `head_start_s`, which gives the task its priority.
@@ -100,7 +102,7 @@ def upsert_for(row: Mapping[str, Any]) -> str:
 
 def insert_for(row: Mapping[str, Any]) -> str:
     """Return the INSERT whose parameters are a row of `receiver.outbox.request.build_row`."""
-    # A row only brings a state if it waits for other tasks, or a result function has written it.
+    # A row only brings a state if it waits for other tasks, or a replay has written it.
     state_and_reason = "%(state)s, %(reason)s" if "state" in row else f"'{RowState.WAITING}', NULL"
     return _INSERT.format(state_and_reason) + upsert_for(row)
 

@@ -21,7 +21,7 @@ IS_DISCARDED: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY)"
     f" WHERE operation_key = %(key)s AND state = '{RowState.DISCARDED}' LIMIT 1"
 )
-REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
+REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key AND request_bytes > 0 LIMIT 1"
 """The parameter is in SQLAlchemy's style, `:key`, because the query runs through SQLAlchemy while a result is being
 stored.
 """

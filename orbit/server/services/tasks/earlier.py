@@ -46,7 +46,11 @@ def _compared(task: Task, request: SubmitTask) -> EarlierTask | None:
         return None
     same = _canonical(task.payload) == _canonical(request.payload)
     return EarlierTask(
-        task_id=task.task_id, created_at=task.created_at, same_payload=same, labels=dict(task.labels or {})
+        task_id=task.task_id,
+        created_at=task.created_at,
+        same_payload=same,
+        labels=dict(task.labels or {}),
+        outbox_row=task.outbox_row,
     )
 
 

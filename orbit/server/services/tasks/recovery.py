@@ -161,4 +161,5 @@ def _request_of(row: TaskRow, now: datetime) -> SubmitTask:
         priority=row["priority"],
         concurrency_key=UNSET if row["concurrency_key"] is None else row["concurrency_key"],
         labels=labels_of(row) or UNSET,
+        outbox_row=row["outbox_row"] or UNSET,
     )

@@ -152,6 +152,7 @@ def assignment_of(session: Session, task: dict[str, Any]) -> Assignment:
             retry_of=task["retry_of"],
             key=task["operation_key"],
             labels=labels_of(task),
+            outbox_row=task["outbox_row"],
             trace=TraceContext.of_text(task["trace_context"]),
         ),
         attempt=attempt,

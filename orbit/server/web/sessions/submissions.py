@@ -40,5 +40,7 @@ async def submit_own(platform: Platform, caller: Caller, request: Submit, submit
             raise
         raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, "the message id has already started another task") from None
     if isinstance(made, str):
+        if task.outbox_row:  # only the answer over HTTP says which row has made that task
+            raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, "the operation key has a task already; submit it over HTTP")
         return Submitted(operation_key=request.operation_key, task_id=made)
     return Submitted(operation_key=request.operation_key, task_id=made["task_id"], next=submitter.started)

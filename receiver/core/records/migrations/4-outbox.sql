@@ -1,6 +1,7 @@
 -- Version 4: tasks that an application has committed with its own rows, and that the receiver submits to Orbit.
 --
 -- It has no AUTO_INCREMENT column, which would change LAST_INSERT_ID() in the middle of the application's transaction.
+-- It has the column of version 18 already, so that a new database needs no privilege ALTER.
 CREATE TABLE receiver_outbox (
     operation_key VARCHAR(128) NOT NULL COMMENT '任务的操作键',
     queue_id VARCHAR(32) NOT NULL COMMENT '目标队列的标识；空串表示本库唯一有接收方的队列',
@@ -15,6 +16,7 @@ CREATE TABLE receiver_outbox (
     reason VARCHAR(500) NULL COMMENT '最近一次未能提交的原因，不含任务内容',
     created_at DATETIME(6) NOT NULL COMMENT '写入或由人重试的时间，数据库时钟的 UTC',
     due_at DATETIME(6) NOT NULL COMMENT '等待中的行是下次尝试的时间，其他行是进入该状态的时间',
+    row_id VARCHAR(64) NULL COMMENT '本行的标识，任务及其结果凭它指认本行；旧版本写入的行为 NULL',
     PRIMARY KEY (operation_key, queue_id),
     KEY by_state (state, queue_id, due_at)
-) ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = utf8mb4_0900_bin COMMENT = 'Result Inbox, version 4';
+) ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = utf8mb4_0900_bin COMMENT = 'Result Inbox, version 18';

@@ -26,7 +26,7 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | waiting (5)          | submitted   | MARK_SUBMITTED     | claims.record_outcomes   | Orbit has accepted the task   |
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
 | waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | the task is at fault          |
-| waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | Orbit had its key before it   |
+| waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | its key is another row's task |
 | waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | its key's task is removed (7) |
 | waiting              | discarded   | MARK_FAILED        | claims.record_outcomes   | the same, after a success     |
 | waiting              | refused     | REFUSE_WAITING     | setup.senders            | `bind --take-outbox`          |
@@ -36,7 +36,6 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | waiting, refused     | waiting     | RETRY              | rows.Outbox.retry        | `outbox retry` (4)            |
 | waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |
 | refused              | submitted   | MARK_SUBMITTED     | flows.derived_tasks      | a replay finds it in Orbit    |
-| refused              | waiting     | RETRY              | flows.derived_tasks      | the same, with a chosen key   |
 | refused, blocked     | refused     | HOLD               | flows.derived_tasks      | it has other arguments there  |
 | waiting              | refused     | HOLD               | claims.record_outcomes   | Orbit has other arguments     |
 | refused              | submitted   | ACCEPT, ACCEPT_ALL | rows.Outbox              | an operator accepts those     |
@@ -54,6 +53,8 @@ These are all transitions. The statements in capitals are in `transitions`, and 
    key (see `successors`), or a join waits for the key, and the result came before the relay had marked the row.
 7. Orbit keeps a digest of the key when retention removes the task, and with it whether the work was done.
 
+A submitted row whose request `prune` has removed is replaced by a sender like a discarded one.
+
 The order of locks is: joins, their members, the outbox, the revocations. An application locks the row of each key that
 it submits, in any order. So the relay, pruning and the release of a task with `after` skip locked rows. The relay holds
 no lock during a request to Orbit.
@@ -64,7 +65,8 @@ no lock during a request to Orbit.
   rows                the rows for commands and pages
   advice              what the errors of a sender's statements mean
   replayed            the tasks that a replay derives again
-  earlier_tasks       whether a row may stand for a task that is older than itself
+  identity            which row has made a task
+  key_rows            the rows that decide whether the handler may get some results
   successors          which task a key stands for after an operator's repair
   pruning             the deletion of finished rows
 """

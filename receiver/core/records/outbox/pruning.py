@@ -47,6 +47,10 @@ index, which makes SKIP LOCKED test both locks.
 SIZES: Final = sql(
     "SELECT operation_key, request_bytes FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
 )
+WITH_RESULT_SINCE: Final = sql(
+    "SELECT task_id FROM receiver_task_views FORCE INDEX (PRIMARY)"
+    " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids) AND updated_at >= $since"
+)
 
 WAITING_KEYS: Final = sql(
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state)"
@@ -116,6 +120,15 @@ async def delete(tx: Transaction, locked: Sequence[PrunableRow]) -> int:
 
 
 async def remove_entries(entries: Sequence[OutboxEntry], tx: Transaction) -> int:
+    return await delete(tx, await _lock_unchanged(entries, tx))
+
+
+async def remove_requests(entries: Sequence[OutboxEntry], tx: Transaction) -> int:
+    """Prune submitted rows whose tasks Orbit still has. Return their number."""
+    return await execute_each(tx, transitions.REMOVE_REQUEST, await _lock_unchanged(entries, tx))
+
+
+async def _lock_unchanged(entries: Sequence[OutboxEntry], tx: Transaction) -> list[PrunableRow]:
     as_read = {PrunableRow(entry.key, entry.queue_id, entry.state, entry.task_id, entry.due_at) for entry in entries}
     locked = map(PrunableRow._make, await tx.fetch(LOCK, {"keys": [entry.key for entry in entries]}))
-    return await delete(tx, [row for row in locked if row in as_read])
+    return [row for row in locked if row in as_read]

@@ -37,7 +37,7 @@ class RowState(StrEnum):
     WAITING = "waiting"
     """A relay is to submit it."""
     SUBMITTED = "submitted"
-    """Orbit has the task `task_id`. The row keeps this state when the task ends."""
+    """Orbit has the task `task_id`. The row keeps this state when the task ends, and when its request is pruned."""
     REFUSED = "refused"
     """It is set aside until an operator or a replay decides about it. `reason` says why."""
     DISCARDED = "discarded"
@@ -47,10 +47,16 @@ class RowState(StrEnum):
 NO_QUEUE: Final = ""
 """The queue of a row that names none. It goes to the only queue that has a receiver in the database."""
 
-MAY_EXIST: Final = ""
-"""The `reason` of a waiting row whose task Orbit may rightly have already, as after a restore.
+KEY_REUSED: Final = (
+    "Orbit had a task with this key before this row was written, as when a restore has lost an order and a new one"
+    " gets its id. That task does not run again. If this is other work, discard it and submit it with a new key."
+    " If it is the same work, retry it by its key"
+)
+"""The `reason` of a refused row whose key belongs to the task of another row. Stored rows have this text."""
 
-A result or its function has written the row, the end of other tasks has released it, or an operator has retried it.
+SAME_WORK: Final = ""
+"""The `reason` of a waiting row that takes Orbit's task with its key as its own, because an operator has said so.
+
 The text is empty, because nothing has kept the row from being submitted.
 """
 
@@ -61,7 +67,7 @@ OTHER_ARGUMENTS: Final = (
     "Orbit has this task with other arguments, as when a replay gives a row another id. It does not run again, and its"
     " result is for those. If that result fits your rows, retry it by its key. Otherwise, discard it"
 )
-"""The `reason` of a refused row with a derived key. Its `task_id` is that task. Stored rows have this text."""
+"""The `reason` of a refused row that was written again. Its `task_id` is that task. Stored rows have this text."""
 
 LEASE_S: Final = 15
 """How long other relays leave claimed rows alone. A request to Orbit ends sooner."""
@@ -80,6 +86,8 @@ REQUEST_BYTES: Final = "LEFT(CAST(request AS BINARY), request_bytes)"
 REQUEST_TEXT: Final = f"CONVERT({REQUEST_BYTES} USING utf8mb4)"
 AFTER_KEYS: Final = "SUBSTRING(CAST(request AS BINARY), request_bytes + 1)"
 HAS_AFTER_KEYS: Final = "LENGTH(request) > request_bytes"
+IS_PRUNED: Final = f"receiver_outbox.state = '{RowState.SUBMITTED}' AND receiver_outbox.request_bytes = 0"
+"""The row only remains for the further results that its task can have. Like a discarded one, it gives up its key."""
 
 _KEYS_BOUNDARY: Final = b'}{"keys":['
 """Where a request ends and its keys begin. No valid JSON contains this."""

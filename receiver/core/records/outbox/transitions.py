@@ -15,10 +15,11 @@ from receiver.core.records.outbox.states import (
     CHECK_LONGEST_S,
     CHECK_SHORTEST_S,
     HAS_AFTER_KEYS,
+    KEY_REUSED,
     LEASE_S,
-    MAY_EXIST,
     OTHER_ARGUMENTS,
     REQUEST_TEXT,
+    SAME_WORK,
     RowState,
 )
 
@@ -75,7 +76,7 @@ ACCEPT_ALL: Final = sql(
 RETRY: Final = sql(
     "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6),"
     f" created_at = IF(state = '{RowState.REFUSED}', due_at, created_at),"
-    f" reason = IF(state = '{RowState.REFUSED}' OR reason = '{MAY_EXIST}', '{MAY_EXIST}', NULL),"
+    f" reason = IF(reason IN ('{KEY_REUSED}', '{SAME_WORK}'), '{SAME_WORK}', NULL),"
     f" state = '{RowState.WAITING}',"
     " chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
     f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
@@ -109,8 +110,9 @@ REFUSE_WAITING: Final = sql(
 WRITE_STEPS: Final = RepeatedRow(
     sql(
         "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
-        " state, reason, created_at, due_at) VALUES ($key, $queue_id, $handler, $request, $bytes, $sha256, $trace,"
-        f" $state, $reason, IF($at < UTC_TIMESTAMP(6) - INTERVAL 1 DAY, $at, UTC_TIMESTAMP(6)), {_PLACE_IN_LINE})"
+        " row_id, state, reason, created_at, due_at) VALUES ($key, $queue_id, $handler, $request, $bytes, $sha256,"
+        " $trace, $row_id, $state, $reason,"
+        f" IF($at < UTC_TIMESTAMP(6) - INTERVAL 1 DAY, $at, UTC_TIMESTAMP(6)), {_PLACE_IN_LINE})"
         " AS new ON DUPLICATE KEY UPDATE operation_key = new.operation_key"
     )
 )
@@ -169,6 +171,10 @@ DELETE: Final = sql("DELETE FROM receiver_outbox WHERE operation_key = $key AND 
 
 # The remaining statements leave the state as it is.
 
+REMOVE_REQUEST: Final = sql(
+    "UPDATE receiver_outbox SET request = '', request_bytes = 0, trace = NULL"
+    " WHERE operation_key = $key AND queue_id = $queue_id"
+)
 CLAIM: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE},"
     f" due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND {WHERE_KEYS}"

@@ -12,7 +12,8 @@ from receiver.core.records.access import sql
 
 SELECT_OLD: Final = sql(
     "SELECT written_at, sha256, operation_key, EXISTS (SELECT 1 FROM receiver_outbox AS sent"
-    " WHERE sent.operation_key = body.operation_key AND body.queue_id IN (sent.queue_id, ''))"
+    " WHERE sent.operation_key = body.operation_key AND body.queue_id IN (sent.queue_id, '')"
+    " AND sent.request_bytes > 0)"
     " FROM receiver_bodies AS body FORCE INDEX (by_time) WHERE part = 0 AND queue_id IN ($queue_id, '')"
     " AND written_at >= $at AND (written_at > $at OR sha256 > $after) AND written_at < $before"
     " ORDER BY written_at, sha256 LIMIT $most"

@@ -9,7 +9,7 @@ from sqlalchemy.exc import IntegrityError
 
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver import App, outbox
-from receiver.core.records.outbox.states import MAY_EXIST
+from receiver.core.records.outbox.states import SAME_WORK
 from receiver.testing import apply, make_event, run_tasks, submitted
 from tests.support.database.revealing import NEW_KEY, OLD_KEY
 from tests.support.processes.waiting import eventually
@@ -137,7 +137,7 @@ async def test_orbit_takes_a_key_with_other_options_for_its_task_but_not_with_an
         defined().statement({"a": 2, "b": 3}, key="payload"),
         defined("refund").statement({"a": 2, "b": 1}, key="name"),
     )
-    await shop.sql("UPDATE receiver_outbox SET reason = %s", MAY_EXIST)  # as after `outbox retry`
+    await shop.sql("UPDATE receiver_outbox SET reason = %s", SAME_WORK)  # as after `outbox retry`
     async with application.receiver():
         rows = await application.until(same="submitted", payload="refused", name="refused")
     assert rows["same"]["task_id"] == known["same"].task_id
@@ -192,7 +192,7 @@ async def test_orbit_recognises_an_encrypted_payload_across_a_change_of_key(appl
     monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", f"{NEW_KEY},{OLD_KEY}")
     await shop.commit(defined(encrypted=True).statement(1, key="same"))
     await shop.commit(defined(encrypted=True).statement(2, key="other"))
-    await shop.sql("UPDATE receiver_outbox SET reason = %s", MAY_EXIST)  # as after `outbox retry`
+    await shop.sql("UPDATE receiver_outbox SET reason = %s", SAME_WORK)  # as after `outbox retry`
     async with application.receiver():
         again = await application.until(same="submitted", other="refused")
     assert again["same"]["task_id"] == first["same"]["task_id"]

@@ -4,7 +4,7 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
-from receiver.core.records.outbox.states import MAY_EXIST
+from receiver.core.records.outbox.states import SAME_WORK
 from receiver.core.restore.lost_tasks import RECENT_ROWS
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
@@ -131,7 +131,7 @@ async def test_retention_explains_an_old_task_with_a_new_row_but_no_new_task(app
         await client.submit("charge", 0, key="old")
     await sql(application.platform, "INSERT INTO queue_removals VALUES (%s, UTC_TIMESTAMP(6))", application.queue_id)
     await application.commit("old", "new")
-    await application.sql("UPDATE receiver_outbox SET reason = %s", MAY_EXIST)
+    await application.sql("UPDATE receiver_outbox SET reason = %s", SAME_WORK)
     async with application.receiver():
         await application.all_submitted()
     await forget(application, "old", "new")

@@ -1,4 +1,4 @@
-"""Fill the columns for closings and discards once more, and record the results from before old subscriptions."""
+"""Fill the columns for closings and discards again, record old subscriptions' gaps, and add `tasks.outbox_row`."""
 
 from django.db import migrations
 
@@ -6,7 +6,7 @@ from receiver.django.embedded.tables import migrate
 
 
 class Migration(migrations.Migration):  # type: ignore[misc]  # - Django ships no types
-    """Reversing this migration keeps the values, which do no harm."""
+    """Reversing this migration keeps the values and the column, which do no harm."""
 
     atomic = False
     dependencies = (("receiver_embedded", "0005_orbit_0055"),)
