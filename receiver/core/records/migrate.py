@@ -107,7 +107,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
             version = await lane.read(
                 lambda tx: _check_and_read_version(tx, steps, lock=not check), budget_s=CALL_TIMEOUT_S
             )
-            missing = [step for step in steps if step.version > version]
+            missing = _steps_after(version, steps)
             if check:
                 return [*missing, *(await _index_steps(lane, version)).values()]
             if not missing:
@@ -120,6 +120,13 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
                 raise MigrationRefused(f"the step to version {missing[0].version} has not set the version; report this")
             await _run_step(lane, missing[0])
             applied.append(missing[0])
+
+
+def _steps_after(version: int, steps: Sequence[MigrationStep]) -> list[MigrationStep]:
+    """A table that is yet to be created gets all its columns at once."""
+    later = [step for step in steps if step.version > version]
+    created = {table for step in later if not step.column for table in step.shapes}
+    return [step for step in later if not (step.column and created.issuperset(step.shapes))]
 
 
 async def _run_step(lane: Lane, step: MigrationStep) -> None:

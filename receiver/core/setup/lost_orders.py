@@ -28,6 +28,7 @@ ACCEPTED_NOTE: Final = "lost_rows_accepted_until"
 """The time, by Orbit's clock, at which an operator has last accepted the tasks whose rows are lost."""
 NOTES: Final = (senders.NOTE, ACCEPTED_NOTE)
 
+_OPEN_STATES: Final = (RowState.WAITING, RowState.REFUSED)
 _DECIDE: Final = "or decide about it with `receiver quarantine discard` or `retry`, by its id"
 ROW_LOST: Final = (
     "a restore has lost its task's row in the outbox, and so its order, whose id a new one can get. Put the lost orders"
@@ -47,8 +48,8 @@ _REUSED: Final = (
     " `receiver quarantine retry`"
 )
 _NOT_COMPARED: Final = (
-    "the outbox has another row with its key, which no receiver has compared with Orbit yet; start a receiver, and"
-    " then run `receiver quarantine retry --all`"
+    "the outbox has another row with its key, which no receiver has compared with Orbit yet; start a receiver, settle"
+    " what `receiver outbox list` shows, and then run `receiver quarantine retry --all`"
 )
 _REPLAY_UNFINISHED: Final = (
     "a replay has submitted its task again, and has not compared the arguments yet; run `receiver replay --missing`"
@@ -126,7 +127,7 @@ def _compare_with_row(key: str, row: KeyRow, name: RowName | None) -> InvalidEve
         # A relay of 0.14.0 names no row, and may be about to record that this is the row's task.
         return Premature(_NOT_COMPARED) if name is None and row.state == RowState.WAITING else InvalidEvent(_REUSED)
     has_other_request = name is not None and name.row_id != row.row_id
-    return Premature(_NOT_COMPARED) if has_other_request and row.state == RowState.WAITING else None
+    return Premature(_NOT_COMPARED) if has_other_request and row.state in _OPEN_STATES else None
 
 
 def _first_id(task: KeyedTask) -> str:

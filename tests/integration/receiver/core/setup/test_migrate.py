@@ -18,6 +18,7 @@ from receiver.core.setup.install import init
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.commands import Commands
+from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
 from tests.support.receiver.programs.pause_maintenance import MORE
 
@@ -59,8 +60,31 @@ async def test_a_check_says_what_is_missing_and_changes_nothing(ran: Commands, o
     ]
     missing.append("missing: create the table zzz_receiver_fence")
     assert await answer(old.run, "--check") == (1, "missing_steps=16\n", missing)
-    assert await answer(old.init) == (0, "version=17\n", [one.replace("missing", "done") for one in missing])
-    assert await answer(old.run, "--check") == (0, "version=17\n", [NOTHING])
+    assert await answer(old.init) == (0, "version=18\n", [one.replace("missing", "done") for one in missing])
+    assert await answer(old.run, "--check") == (0, "version=18\n", [NOTHING])
+
+
+WITHOUT_COLUMN = "ALTER TABLE receiver_outbox DROP COLUMN row_id, COMMENT = 'Result Inbox, version 4'"
+
+
+async def test_a_column_that_the_account_may_not_add_is_printed(ran, receiver) -> None:
+    await receiver.sql(WITHOUT_COLUMN)
+    variables = {"ORBIT_RECEIVER_DSN": receiver.dsns.run.render()}
+    refused = await ran.one("migrate", variables=variables)
+    printed = "\n".join(refused.said)
+    await receiver.sql(printed[printed.index("ALTER TABLE") :])
+    assert (refused.code, (await ran.one("migrate", "--check", variables=variables)).code) == (1, 0)
+
+
+async def test_a_column_waits_for_an_open_transaction_without_holding_up_others(receiver) -> None:
+    await receiver.sql(WITHOUT_COLUMN)
+    waiting = "SELECT 1 FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND INFO LIKE 'ALTER TABLE%%'"
+    with engine_of(receiver.dsns.run).begin() as request:
+        request.exec_driver_sql("SELECT 1 FROM receiver_outbox")
+        migration = asyncio.create_task(migrate(receiver.dsns.admin))
+        await eventually(lambda: receiver.sql(waiting))
+        assert not await receiver.sql("SELECT 1 FROM receiver_outbox")
+    assert [step.column for step in await migration] == ["row_id"]
 
 
 async def test_indexes_that_the_account_may_not_add_are_printed(ran, receiver, variables) -> None:
@@ -186,4 +210,4 @@ async def test_an_account_without_a_privilege_changes_nothing(old: ReceiverDSNs)
 
 async def test_several_at_the_same_time_are_one(old: ReceiverDSNs) -> None:
     done = await asyncio.gather(*(migrate(old.init) for _ in range(3)))
-    assert sorted(len(steps) for steps in done) == [0, 0, len(STEPS)]
+    assert sorted(len(steps) for steps in done) == [0, 0, sum(not step.column for step in STEPS)]

@@ -28,7 +28,7 @@ async def grant_only(receiver, tables, privileges="SELECT, INSERT, UPDATE"):
 
 
 async def test_an_earlier_version_is_refused_with_both_versions(ran, variables, receiver):
-    await receiver.sql(f"DROP TABLE {', '.join(STEPS[-1].shapes)}")
+    await receiver.sql("ALTER TABLE receiver_outbox DROP COLUMN row_id")
     wanted = (f"needs version {STEPS[-1].version} ", f"sees version {STEPS[-2].version},", "receiver migrate")
     for answer in await ran(*COMMANDS, "doctor", variables=variables):
         assert (answer.code, all(part in f"{answer.out}{answer.said}" for part in wanted)) == (1, True), answer
