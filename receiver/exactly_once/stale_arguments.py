@@ -43,7 +43,7 @@ def stop_if_stale(tx: TaskTransaction, run: Run) -> None:
     values = {"key": context.key, "queue_id": run.attempt.queue_id}
     rows = tx.connection.exec_driver_sql(ROWS_TEXT, values).all()
     changed = [] if rows else tx.connection.exec_driver_sql(ANY_CHANGED_TEXT, values).all()
-    notes = OutboxNotes.parse(dict(tx.connection.exec_driver_sql(_READ_NOTES, values).tuples().all()))
+    notes = OutboxNotes.parse({row.name: row.value for row in tx.connection.exec_driver_sql(_READ_NOTES, values)})
     doubt = find_doubt(context, parse_key_rows(rows, changed), notes)
     if doubt is not None and not isinstance(doubt, Premature):
         raise run.attempt.record_stop(StaleArguments)

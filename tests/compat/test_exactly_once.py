@@ -107,7 +107,7 @@ def test_a_rolling_deploy_and_a_restore(shop, release):
     assert (shop.balance, shop.mailed) == (111, 111)
 
     dump.restore(shop.admin, backup)
-    TODAY.attempt(shop.environ, "receiver", "replay", "--missing")
+    TODAY.attempt(shop.environ, "receiver", "replay", "--missing", "--accept-lost-rows")
     assert shop.balance == 111
     # With Celery, the state of the task that the release's receiver has run needs a worker.
     shop.run("receiver", "outbox", "retry", "--all")
@@ -125,7 +125,7 @@ def test_the_release_hands_back_a_task_that_has_committed(shop, release):
 
 
 @pytest.mark.long
-def test_a_kill_needs_no_review_and_a_restore_no_decision(shop):
+def test_a_kill_needs_no_review_and_a_restore_one_command(shop):
     backup = dump.dump(shop.inbox)
     shop.commit_and_die(1)
     shop.send(TODAY, 10)
@@ -134,7 +134,7 @@ def test_a_kill_needs_no_review_and_a_restore_no_decision(shop):
 
     dump.restore(shop.admin, backup)
     assert shop.balance == 0
-    shop.run("receiver", "replay", "--missing")
+    shop.run("receiver", "replay", "--missing", "--accept-lost-rows")
     assert shop.balance == 11
     shop.work_off(TODAY)
     assert (shop.balance, shop.mailed) == (11, 11)

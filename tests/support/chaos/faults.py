@@ -6,6 +6,7 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -13,8 +14,11 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import pymysql
 
+from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
+from receiver.core.records import state
 from receiver.core.restore.fence import Fence
+from receiver.core.setup.lost_orders import ACCEPTED_NOTE
 from tests.support.chaos import look
 from tests.support.chaos.world import NODES, RECEIVERS, RESTART_S
 from tests.support.database.dump import dump, events_in, restore
@@ -188,6 +192,15 @@ async def _declare_restore_over(world: World) -> None:
     async with Lane(world.receiver_dsn, PATIENT, name="operator") as lane:
         scope = {"consumer_name": look.NAME, "queue_id": world.queue_id}
         await Fence(scope, has_handler=False).resume(lane)
+    await accept_lost_rows(world.receiver_dsn, world.queue_id)
+
+
+async def accept_lost_rows(dsn: DSN, queue_id: str) -> None:
+    """Do what `replay --accept-lost-rows` does first. No order's number is used twice here."""
+    scope = {"consumer_name": state.SHARED_OWNER, "queue_id": queue_id}
+    async with Lane(dsn, PATIENT, name="operator") as lane:
+        accept = partial(state.move_forward, scope=scope, name=ACCEPTED_NOTE, until=datetime.now(UTC))
+        await lane.run(accept, budget_s=state.CALL_TIMEOUT_S)
 
 
 async def of_platform(cause: Cause, world: World, planned: Planned) -> None:

@@ -104,7 +104,7 @@ class Shop:
 
         self.scene.ours.restore(backup)
         self.sql("ALTER TABLE orders AUTO_INCREMENT = 1")  # it goes on after the highest number, as with a real dump
-        replayed = self.scene.run("replay --missing")
+        replayed = self.scene.run("replay --missing --accept-lost-rows")
         changed = json.loads(self.scene.run("status --json").stdout).get("outbox_changed_keys", [])
         if changed:
             # Accepting old numbers is wrong on purpose: the changed tasks must then explain each row that differs.

@@ -134,7 +134,7 @@ class Flows:
         wait_until(lambda: self.rows().total() >= count, "the steps' rows", deadline_s=DEADLINE_S)
 
     def replay(self):
-        replayed = self.scene.run("replay --missing")
+        replayed = self.scene.run("replay --missing --accept-lost-rows")
         assert replayed.exit_code == 0, replayed.output
 
     def sequence(self, plan):

@@ -59,7 +59,7 @@ class Site:
 
     async def restore_and_replay(self, backup):
         await to_thread(restore, self.dsn, backup)
-        replayed = await self.run("replay --missing")
+        replayed = await self.run("replay --missing --accept-lost-rows")
         assert replayed.code == 0, replayed
 
     async def follow(self, advice):

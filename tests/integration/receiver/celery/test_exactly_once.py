@@ -200,7 +200,7 @@ async def test_retries_follow_celerys_count_and_countdown(jobs, variables, shop)
     tries = len(journal(jobs, "try"))
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", "notes"):
         await shop.sql(f"DELETE FROM {table}")
-    await ran("replay --missing", variables=variables)
+    await ran("replay --missing --accept-lost-rows", variables=variables)
     assert await said(shop) == ["changed after 1", "many after 12", "patient after 2"]
     assert (len(journal(jobs, "try")), len(journal(jobs, "errback"))) == (tries + 3, 2)
 
@@ -267,7 +267,7 @@ async def test_a_replay_brings_back_the_rows_of_ignore_replace_and_chunks(jobs, 
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", "notes"):
         await shop.sql(f"DELETE FROM {table}")
     # A replacement and the values of a chunk cannot be compared with the first ones.
-    (replay,) = await ran("replay --missing --accept-other-arguments", variables=variables)
+    (replay,) = await ran("replay --missing --accept-lost-rows --accept-other-arguments", variables=variables)
     async with working(variables):
         await eventually(
             lambda: shop.sql("SELECT 1 FROM receiver_outbox WHERE state = 'waiting'"), lambda left: not left

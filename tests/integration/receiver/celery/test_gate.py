@@ -211,7 +211,9 @@ async def test_a_replay_brings_back_the_rows_of_a_task_whose_revocation_came_too
         await worker.ended()
     for table in ("receiver_inbox", "receiver_task_views", "receiver_receipts", "notes"):
         await shop.sql(f"DELETE FROM {table}")
-    (replay,) = await ran("replay --missing", variables=variables | {"RECEIVER_HANDLER": f"{MODULE}:app"})
+    (replay,) = await ran(
+        "replay --missing --accept-lost-rows", variables=variables | {"RECEIVER_HANDLER": f"{MODULE}:app"}
+    )
     assert (replay.code, await shop.notes(), late.state) == (0, [("", "late")], "SUCCESS")
 
 

@@ -159,6 +159,7 @@ async def test_a_manual_retry_runs_and_a_restore_that_loses_a_message_is_announc
 
         await receiver.sql("DELETE FROM receiver_bodies")
         await receiver.sql("DELETE FROM receiver_outbox")
+        await ran.one("replay", "--missing", "--accept-lost-rows", variables=variables)
         await client.retry_task("lost", lost)
     found = await ends(shop, 7)
     assert (found.count(("celery.large", "FAILED")), found.count(("celery.announce-large", "SUCCEEDED"))) == (1, 3)
@@ -179,7 +180,7 @@ async def test_a_replay_of_a_task_with_exactly_once_sends_no_large_task_again(sh
         "notes",
     ):
         await receiver.sql(f"DELETE FROM {table}")
-    replay = await ran.one("replay", "--all", variables=variables)
+    replay = await ran.one("replay", "--all", "--accept-lost-rows", variables=variables)
     assert (replay.code, await shop.sql(query), await lengths(shop)) == (0, sent, [LONGEST_RETURNED + 1])
 
 

@@ -86,7 +86,7 @@ async def test_chains_are_replayed_step_by_step(shop, change_key):
 
     await shop.lose("orders")
     change_key()
-    replay, status = await ran("replay --missing", "status", variables=shop.variables)
+    replay, status = await ran("replay --missing --accept-lost-rows", "status", variables=shop.variables)
     assert await shop.column("state") == shipped
     assert (replay.code, status.code) == (0, 0), (replay, status)
 
@@ -108,7 +108,7 @@ async def test_a_bonus_that_the_other_half_sends_in_the_replay_waits_for_a_perso
 
     await shop.lose("halves")
     await shop.sql("UPDATE orders SET paid = 0, bonuses = 0")
-    (replay,) = await ran("replay --missing", variables=shop.variables)
+    (replay,) = await ran("replay --missing --accept-lost-rows", variables=shop.variables)
     async with shop.working():
         await shop.until_idle()
     assert (replay.code, await shop.column("bonuses")) == (0, once)
@@ -127,7 +127,7 @@ async def test_a_step_whose_result_has_overtaken_its_senders_waits_for_a_person(
     await shop.list_in_order(second, first)
 
     await shop.lose("orders")
-    _, status = await ran("replay --missing", "status", variables=shop.variables)
+    _, status = await ran("replay --missing --accept-lost-rows", "status", variables=shop.variables)
     assert (status.code, await shop.column("state")) == (1, {"order": "created"})
     (rerun,) = await shop.sql("SELECT operation_key FROM receiver_outbox WHERE state = 'refused'")
     await ran(f"outbox retry {rerun['operation_key']}", variables=shop.variables)
@@ -146,7 +146,7 @@ async def test_a_worker_that_starts_before_the_replay_lets_no_task_overtake_a_lo
     async with ReceiverProcess("work", variables=shop.variables) as process:
         await process.logged(message("waiting for a replay"))
         await process.logged(message("tasks submitted"))
-        (replay,) = await ran("replay --missing", variables=shop.variables)
+        (replay,) = await ran("replay --missing --accept-lost-rows", variables=shop.variables)
         await shop.until_idle()
     assert (replay.code, await shop.column("state")) == (0, {"order": "paid"})
 
@@ -161,7 +161,7 @@ async def test_a_step_that_has_yet_to_run_stops_if_its_order_has_got_another_num
 
     await shop.lose("orders")
     await shop.sql("INSERT INTO orders (id, name) VALUES (1, 'stranger')")
-    await ran("replay --missing", variables=shop.variables)
+    await ran("replay --missing --accept-lost-rows", variables=shop.variables)
     async with shop.working("--queues=celery,later"):
         await eventually(lambda: shop.in_orbit("SELECT 1 FROM tasks WHERE queue_id = %s AND state = 'NEEDS_REVIEW'"))
     assert await shop.column("paid") == {"stranger": 0, "order": 0}
@@ -176,7 +176,9 @@ async def test_no_step_pays_the_order_that_has_got_its_number(shop, change_key):
     await shop.lose("orders")  # the next numbers are other ones
     await shop.sql("INSERT INTO orders (id, name) VALUES (1, 'stranger')")
     change_key()
-    replay, before, found = await ran("replay --missing", "status", "status --json", variables=shop.variables)
+    replay, before, found = await ran(
+        "replay --missing --accept-lost-rows", "status", "status --json", variables=shop.variables
+    )
     assert not any((await shop.column("paid")).values())
     assert (replay.code, before.code) == (1, 1)
     keys = found.objects[0]["outbox_changed_keys"]

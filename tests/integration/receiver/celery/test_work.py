@@ -120,7 +120,7 @@ async def test_kills_and_a_restore_lose_and_double_no_row_and_raise_no_false_ala
     for table in ("receiver_inbox", "receiver_task_views", "receiver_outbox", "receiver_receipts", "notes"):
         await shop.sql(f"DELETE FROM {table}")
     _, status, accepted = await ran(
-        "replay --missing",
+        "replay --missing --accept-lost-rows",
         "status --json",
         "replay --missing --accept-other-arguments",
         variables=variables | {"CELERY_JOBS_CHANGED": "7"},

@@ -4,10 +4,14 @@ from asyncio import to_thread
 
 import pytest
 
+from receiver import Receiver
 from tests.integration.receiver.app.test_restored import site  # noqa: F401 - a fixture
 from tests.support.database.dump import restore
 from tests.support.platform.deliveries import list_in_order
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps import invoice_jobs
+from tests.support.receiver.fixtures.manual_examples import engine_of
+from tests.support.receiver.fixtures.process import ReceiverProcess
 
 STRANGER = "INSERT INTO notes VALUES (1, 'stranger', 'created')"
 REFUSED = "SELECT operation_key, handler FROM receiver_outbox WHERE state = 'refused' ORDER BY handler"
@@ -37,7 +41,7 @@ async def codes(invoices, *commands):
 
 async def test_a_task_and_the_one_that_it_has_sent_need_no_decision(invoices):
     await list_in_order(invoices.platform_dsn, *await book_and_lose(invoices, "create"))
-    assert await codes(invoices, "replay --missing", "status") == [0, 0]
+    assert await codes(invoices, "replay --missing --accept-lost-rows", "status") == [0, 0]
     assert await invoices.shop.notes() == [("ours", "booked")]
 
 
@@ -46,7 +50,7 @@ async def test_a_task_and_the_one_that_it_has_sent_need_no_decision(invoices):
 async def test_an_id_that_is_now_a_strangers_is_not_used(invoices, task):
     await book_and_lose(invoices, task)
     await invoices.shop.sql(STRANGER)
-    await codes(invoices, "replay --missing", "outbox retry --all")
+    await codes(invoices, "replay --missing --accept-lost-rows", "outbox retry --all")
     await invoices.work()
     assert await invoices.shop.notes() == [("ours", "created"), ("stranger", "created")]
     assert await codes(invoices, "status") == [1]
@@ -56,7 +60,7 @@ async def test_an_id_that_is_now_a_strangers_is_not_used(invoices, task):
 async def test_a_task_whose_result_has_overtaken_its_senders_waits_for_a_person(invoices):
     sender, sent = await book_and_lose(invoices, "create")
     await list_in_order(invoices.platform_dsn, sent, sender)
-    assert await codes(invoices, "replay --missing", "status") == [0, 1]
+    assert await codes(invoices, "replay --missing --accept-lost-rows", "status") == [0, 1]
     assert await invoices.shop.notes() == [("ours", "created")]
 
     (rerun,) = await invoices.shop.sql(REFUSED)
@@ -64,3 +68,22 @@ async def test_a_task_whose_result_has_overtaken_its_senders_waits_for_a_person(
     await invoices.work()
     assert await invoices.shop.notes() == [("ours", "booked")]
     assert await codes(invoices, "status") == [0]
+
+
+@pytest.mark.long
+async def test_the_task_of_a_lost_order_stops_before_it_writes(invoices):
+    async with invoices.working():
+        backup = await invoices.backup()
+    await invoices.client.pause_queue(invoices.client.credentials.queue_id)
+    with engine_of(invoices.dsn).begin() as connection:
+        connection.execute(invoice_jobs.create_only.statement("ours"))
+    async with Receiver(invoice_jobs.app, variables=invoices.variables):
+        await eventually(lambda: invoices.in_orbit("SELECT 1 FROM tasks WHERE queue_id = %s"))
+    await to_thread(restore, invoices.dsn, backup)
+
+    await invoices.client.resume_queue(invoices.client.credentials.queue_id)
+    async with ReceiverProcess("work", "--threads", variables=invoices.variables):
+        await eventually(
+            lambda: invoices.in_orbit("SELECT 1 FROM tasks WHERE queue_id = %s AND state = 'NEEDS_REVIEW'")
+        )
+    assert await invoices.shop.notes() == []

@@ -54,7 +54,7 @@ async def restore_backup(world: FlowsWorld, _: Planned) -> None:
         assert len(lost) >= _LOST_ENDS, "the restore has not taken back the ends"
         world.ends_taken_back |= {step for _, step, _ in lost}
         if world.separate:
-            replayed = await ran.one("replay", "--missing", variables=world.variables)
+            replayed = await ran.one("replay", "--missing", "--accept-lost-rows", variables=world.variables)
             assert replayed.code == 0, replayed
 
 
