@@ -105,6 +105,7 @@ def prune() -> None:
     unfinished rebuild needs what it would remove.
 
     It also deletes old rows of the outbox that are discarded or have a result, which needs the privilege DELETE.
+    While a separate Orbit has a row's task, only its request is removed.
 
     This is for one RECEIVER_NAME and queue. It needs ORBIT_URL and credentials with the permission events:read.
 

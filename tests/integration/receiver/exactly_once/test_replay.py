@@ -72,11 +72,14 @@ async def test_a_task_whose_result_has_overtaken_its_senders_waits_for_a_person(
 
 @pytest.mark.long
 async def test_the_task_of_a_lost_order_stops_before_it_writes(invoices):
+    def order():
+        with engine_of(invoices.dsn).begin() as connection:
+            connection.execute(invoice_jobs.create_only.statement("ours"))
+
     async with invoices.working():
         backup = await invoices.backup()
     await invoices.client.pause_queue(invoices.client.credentials.queue_id)
-    with engine_of(invoices.dsn).begin() as connection:
-        connection.execute(invoice_jobs.create_only.statement("ours"))
+    await to_thread(order)
     async with Receiver(invoice_jobs.app, variables=invoices.variables):
         await eventually(lambda: invoices.in_orbit("SELECT 1 FROM tasks WHERE queue_id = %s"))
     await to_thread(restore, invoices.dsn, backup)

@@ -71,8 +71,18 @@ async def test_prune_only_removes_old_rows_that_are_done(application, ran, recei
     assert any("DELETE" in line for line in denied.said)
     deleting = {"ORBIT_RECEIVER_PRUNE_DSN": receiver.dsns.admin.render()}
     (done,) = await ran(prune, variables=application.variables | deleting)
-    assert done.out.split()[-1] == "removed_outbox_rows=2"
-    assert (await application.rows()).keys() == {"waiting", "refused", "recent", "unanswered"}
+    assert done.out.split()[-1] == "removed_outbox_rows=1"
+    # Orbit still has the answered task, so its row only loses the request, which needs no DELETE.
+    has_request = {key: bool(row["request"]) for key, row in (await application.rows()).items()}
+    assert has_request == dict.fromkeys(("waiting", "refused", "recent", "unanswered"), True) | {"answered": False}
+
+    await sql(
+        application.platform,
+        "DELETE FROM deliveries WHERE subscription_id = %s",
+        application.variables["ORBIT_SUBSCRIPTION_ID"],
+    )
+    await ran(prune, variables=application.variables | deleting)
+    assert "answered" not in await application.rows()
 
 
 async def forget(application, *keys):
