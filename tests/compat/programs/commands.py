@@ -351,8 +351,9 @@ def outbox(sh):
     for option in ("--gap", "--earlier", "--unhandled", "--missing"):
         sh(f"receiver dismiss {option}")
     for name in ("retried", "discarded"):
-        row = f"'{name}', '', 'work', '{{}}', 2, '', NULL, 'refused', NULL, NULL, 'why', '2026-01-01', '2026-01-01'"
-        sql(INBOX, f"INSERT INTO receiver_outbox VALUES ({row})")
+        columns = "operation_key, queue_id, handler, request, request_bytes, request_sha256, state, reason"
+        row = f"'{name}', '', 'work', '{{}}', 2, '', 'refused', 'why', '2026-01-01', '2026-01-01'"
+        sql(INBOX, f"INSERT INTO receiver_outbox ({columns}, created_at, due_at) VALUES ({row})")
     sh("receiver outbox list")
     sh("receiver outbox list --json")
     sh("receiver status # with refused tasks")

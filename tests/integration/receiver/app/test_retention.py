@@ -322,7 +322,7 @@ async def test_outbox_rows_without_a_result_go_when_nothing_can_come_of_them(sit
     for state in ("refused", "discarded"):
         await site.shop.sql(
             "INSERT INTO receiver_outbox SELECT %s, queue_id, handler, request, request_bytes, request_sha256, trace,"
-            " %s, NULL, NULL, NULL, created_at, due_at FROM receiver_outbox WHERE operation_key = 'done'",
+            " %s, NULL, NULL, NULL, created_at, due_at, NULL FROM receiver_outbox WHERE operation_key = 'done'",
             state,
             state,
         )

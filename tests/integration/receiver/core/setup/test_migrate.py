@@ -79,11 +79,14 @@ async def test_a_column_that_the_account_may_not_add_is_printed(ran, receiver) -
 async def test_a_column_waits_for_an_open_transaction_without_holding_up_others(receiver) -> None:
     await receiver.sql(WITHOUT_COLUMN)
     waiting = "SELECT 1 FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND INFO LIKE 'ALTER TABLE%%'"
-    with engine_of(receiver.dsns.run).begin() as request:
-        request.exec_driver_sql("SELECT 1 FROM receiver_outbox")
+    request = await asyncio.to_thread(engine_of(receiver.dsns.run).connect)
+    try:
+        await asyncio.to_thread(request.exec_driver_sql, "SELECT 1 FROM receiver_outbox")
         migration = asyncio.create_task(migrate(receiver.dsns.admin))
         await eventually(lambda: receiver.sql(waiting))
         assert not await receiver.sql("SELECT 1 FROM receiver_outbox")
+    finally:
+        await asyncio.to_thread(request.close)
     assert [step.column for step in await migration] == ["row_id"]
 
 
@@ -91,7 +94,9 @@ async def test_indexes_that_the_account_may_not_add_are_printed(ran, receiver, v
     """The quarantine of 0.3.0 has only its primary key, and so has the first inbox."""
     old = receiver.dsns
     await admin.sql(old.admin, "ALTER TABLE receiver_inbox DROP KEY by_task, DROP KEY by_time")
-    await admin.sql(old.admin, f"DROP TABLE {', '.join(name for step in STEPS[2:] for name in step.shapes)}")
+    await admin.sql(
+        old.admin, f"DROP TABLE {', '.join(name for step in STEPS[2:] if not step.column for name in step.shapes)}"
+    )
     await admin.sql(old.admin, f"GRANT SELECT ON `{old.init.database}`.* TO '{old.init.user}'")
     await admin.sql(old.admin, "ALTER TABLE receiver_quarantine DROP KEY by_state, DROP KEY by_event")
     as_init = {"ORBIT_RECEIVER_DSN": old.init.render()}
@@ -140,12 +145,12 @@ async def test_a_migration_that_is_killed_between_two_steps_goes_on_there(old: R
             await impatient(old.admin)
         process.send(signal.SIGKILL)
         assert (await process.ended())[0] == -signal.SIGKILL
-    assert await comment(old.admin) == "Result Inbox, version 18"
-    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [19]
     assert await comment(old.admin) == "Result Inbox, version 19"
+    assert [step.version for step in await migrate(old.admin, steps=MORE)] == [20]
+    assert await comment(old.admin) == "Result Inbox, version 20"
     # The deploy script of an older receiver still works, and leaves the newer tables alone.
     assert list(await migrate(old.admin, steps=STEPS)) == []
-    assert await comment(old.admin) == "Result Inbox, version 19"
+    assert await comment(old.admin) == "Result Inbox, version 20"
 
 
 HELD: Final = MigrationStep(
