@@ -169,7 +169,7 @@ def rebuild_view() -> None:
 @click.option(
     "--accept-lost-rows",
     is_flag=True,
-    help="Also take the results of tasks that were submitted after the backup, including those that are still to come."
+    help="Also store the results of orders that the restore has lost, and those of them that wait in the quarantine."
     " First make sure that no new order has, or can get, the id of a lost one.",
 )
 @click.option("--yes", is_flag=True, help="Go on although other code may have written these results' rows.")

@@ -5,13 +5,14 @@ A replay calls the function again, and must not send those tasks a second time.
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.http.tasks import LABELS_MAX
 from receiver.core.context.origin import ORIGIN, Origin
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from receiver.receipts.runs import Run
 
@@ -30,6 +31,19 @@ def with_origin_label(labels: Mapping[str, str]) -> dict[str, str]:
     """Add that label if there is room. Without it, a replay holds the tasks that this one sends, for an operator."""
     with_origin = {**labels, **origin_label()}
     return with_origin if len(with_origin) <= LABELS_MAX else dict(labels)
+
+
+@contextmanager
+def as_own_task() -> Iterator[None]:
+    """Enclose the building of the row for a hand-back's task, whose key is derived already.
+
+    A replay calls the function instead of writing that row again, so the row must not count as following a result.
+    """
+    token = ORIGIN.set(None)
+    try:
+        yield
+    finally:
+        ORIGIN.reset(token)
 
 
 def origin_of(run: Run) -> Origin:

@@ -20,7 +20,7 @@ from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.records.hand_backs import handed_back_payload, handed_back_versions
 from receiver.core.records.outbox import successors
 from receiver.core.records.outbox.transitions import POINT_TO_TASK_TEXT
-from receiver.exactly_once.origins import origin_label, with_origin_label
+from receiver.exactly_once.origins import as_own_task, origin_label, with_origin_label
 from receiver.exactly_once.records.hand_backs import COPY_RECEIPTS
 from receiver.outbox.keys import generate_key
 from receiver.outbox.records.revocations import MARK_COMMITTED, committed_parameters, make_target
@@ -81,5 +81,6 @@ async def resubmit(in_replay: RegisteredHandler | None, defaults: Options, tx: T
         "payload_version": payload_version,
     }
     options |= {"queue_id": event.queue_id, "delay_s": None, "not_before": None}
-    row = build_row(name, Raw(handed_back_payload(event)), key, options)
+    with as_own_task():
+        row = build_row(name, Raw(handed_back_payload(event)), key, options)
     await tx.execute(build_insert(with_payload_comparison(row, key)))

@@ -15,15 +15,16 @@ from receiver.core.inbox.outcome import Premature
 from receiver.core.records.outbox.key_rows import ANY_CHANGED_TEXT, ROWS_TEXT, parse_key_rows
 from receiver.core.records.outbox.states import is_derived
 from receiver.core.records.state import SHARED_OWNER
-from receiver.core.setup.lost_orders import NOTES, OutboxNotes, find_doubt
+from receiver.core.setup import senders
+from receiver.core.setup.lost_orders import find_doubt
 
 if TYPE_CHECKING:
     from receiver.exactly_once.transaction import TaskTransaction
     from receiver.receipts.runs import Run
 
-_READ_NOTES: Final = (
-    "SELECT name, value FROM receiver_state"  # noqa: S608 - only constants are formatted
-    f" WHERE consumer_name = '{SHARED_OWNER}' AND queue_id = %(queue_id)s AND name IN {NOTES}"
+_READ_SENDERS: Final = (
+    "SELECT value FROM receiver_state"  # noqa: S608 - only constants are formatted
+    f" WHERE consumer_name = '{SHARED_OWNER}' AND queue_id = %(queue_id)s AND name = '{senders.NOTE}'"
 )
 
 
@@ -43,7 +44,7 @@ def stop_if_stale(tx: TaskTransaction, run: Run) -> None:
     values = {"key": context.key, "queue_id": run.attempt.queue_id}
     rows = tx.connection.exec_driver_sql(ROWS_TEXT, values).all()
     changed = [] if rows else tx.connection.exec_driver_sql(ANY_CHANGED_TEXT, values).all()
-    notes = OutboxNotes.parse({row.name: row.value for row in tx.connection.exec_driver_sql(_READ_NOTES, values)})
-    doubt = find_doubt(context, parse_key_rows(rows, changed), notes)
+    own = senders.subscription_ids_in(tx.connection.exec_driver_sql(_READ_SENDERS, values).scalar())
+    doubt = find_doubt(context, parse_key_rows(rows, changed), own)
     if doubt is not None and not isinstance(doubt, Premature):
         raise run.attempt.record_stop(StaleArguments)

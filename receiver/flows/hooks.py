@@ -53,7 +53,7 @@ class Hooks(Feature):
     async def replay_check(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> ReplayCheck | None:
         from receiver.flows.derived_tasks import compare_tasks_of
 
-        async def compare(events: Sequence[Event], *, is_their_turn: bool) -> int:
+        async def compare(events: Sequence[Event], *, is_their_turn: bool, accepts_lost_rows: bool) -> int:
             return await compare_tasks_of(client, lanes, events)
 
         return None if settings.handler is None else compare

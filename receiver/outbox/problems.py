@@ -70,7 +70,8 @@ def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
             advice=f"A second run of each waits for you: {names}. It writes the lost steps, and skips the others and"
             " your result functions. But it repeats what the task does outside of once, such as a request to a bank. If"
             " that must not happen, put the rows back by hand, and give it up with `receiver outbox discard KEY`."
-            " `receiver outbox list` has the first task of each, and `receiver tasks` its arguments. If the list says"
+            " `receiver outbox list` has the first task of each, and `orbit task show TASK_ID --show-payload` its"
+            " arguments. If the list says"
             " that those may name another row, decide by the key. Check the status again after they have run. To run"
             " all the others, with any other task that is set aside:",
             command="receiver outbox retry --all",

@@ -20,7 +20,6 @@ from receiver.core.records.outbox.states import is_derived
 from receiver.core.records.outbox.successors import RESUBMITTED_KEY_LABEL
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.restore.adoption import RETRY_FOR_S
-from receiver.core.restore.lost_rows import must_wait
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -42,14 +41,12 @@ class Doubts:
     """The methods raise OrbitError and NotCommitted. Safe to cancel and to repeat."""
 
     def __init__(self, client: OrbitClient, lanes: LanePool, settings: ConsumeSettings) -> None:
-        self._client, self._lanes, self._settings = client, lanes, settings
+        self._client, self._lanes, self._name = client, lanes, settings.consumer_name
         self._queue_id = settings.credentials.queue_id
         self._rows = RowReader(lanes, {"queue_id": self._queue_id}, CALL_TIMEOUT_S)
 
     async def apply_to(self, task: Task, event: Event) -> bool:
-        """Whether the result has to wait, an earlier task's rows are lost, or the sender is yet to be replayed."""
-        if await must_wait(self._lanes, self._settings, event):
-            return True
+        """Whether an earlier task's rows are lost, or the sender is yet to be replayed."""
         if event.key is None or not is_derived(event.key):
             return False
         if await self._rows.fetch(EARLIER_RERUN, first=rerun_reason(""), own=rerun_reason(event.task_id)):
@@ -69,7 +66,5 @@ class Doubts:
             earlier |= {run.task_id for run in history.tasks if run.task_id < task.task_id}
         if not earlier:
             return False
-        views = await self._rows.fetch(
-            view_sql.OUTCOMES, names=[self._settings.consumer_name], task_ids=sorted(earlier)
-        )
+        views = await self._rows.fetch(view_sql.OUTCOMES, names=[self._name], task_ids=sorted(earlier))
         return earlier <= {task_id for task_id, *_ in views}

@@ -72,17 +72,16 @@ class LostRows:
         """Another subscriber of the queue, with a database of its own, has never had the receipts."""
         return self._app is not None or bool(await self._rows.fetch(ANY_RECEIPT))
 
-    async def hold(self, events: Sequence[Event], *, is_their_turn: bool) -> int:
+    async def hold(self, events: Sequence[Event], *, is_their_turn: bool, accepts_lost_rows: bool) -> int:
         """Hold a rerun for each of these results whose rows are lost, and stay so. This is a `ReplayCheck`."""
         held_before = len(self._held)
         lacking = [event for event in events if await self._lacks_receipts(event)]
         for event in await self._never_stored(lacking) if lacking else ():
             task = await self._find_task(event)
             handler = self._replay_handler(task) if is_their_turn else None
-            if handler and task:
+            is_doubtful = await must_wait(self._lanes, self._settings, event, accepts_lost_row=accepts_lost_rows)
+            if handler and task and not is_doubtful:
                 is_doubtful = await self._doubts.apply_to(task, event)
-            else:
-                is_doubtful = await must_wait(self._lanes, self._settings, event)
             if handler and task and not is_doubtful and await self._writes_rows_again(handler, task, event):
                 await self._discard_rerun(event)
                 continue

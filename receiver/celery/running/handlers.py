@@ -39,7 +39,7 @@ from receiver.core.inbox.cause import RESTORE_KEY_ADVICE
 from receiver.core.records import hand_backs
 from receiver.encryption.cipher import Damaged, KeyMissing, max_ciphertext_length
 from receiver.exactly_once import first_value
-from receiver.exactly_once.origins import with_origin_label
+from receiver.exactly_once.origins import as_own_task, with_origin_label
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -123,7 +123,9 @@ class Handlers:
         message = parse_and_decrypt_message(hand_backs.handed_back_payload(event))
         submission = build_copy(self._celery, message, event.key or event.task_id, include_nested=self._has_backend)
         labels = with_origin_label(submission.options.get("labels") or {})
-        for statement in writing.build_statements(submission._replace(options=submission.options | {"labels": labels})):
+        with as_own_task():
+            statements = writing.build_statements(submission._replace(options=submission.options | {"labels": labels}))
+        for statement in statements:
             await tx.execute(statement)
 
     def announce(self, payload: Raw, context: TaskContext) -> object:

@@ -172,8 +172,8 @@ def _report_what_waits(counts: ReplayCounts) -> None:
         print_stderr(f"tasks that had other arguments in the replay: {counts.changed_tasks}; see: receiver status")
     if counts.lost_rows:
         print_stderr(
-            f"results that wait because the restore has lost their orders: {counts.lost_rows}. Put those back, or keep"
-            " their ids unused, and discard the result of any order whose id is taken. Then add --accept-lost-rows"
+            f"results that wait because the restore has lost their orders: {counts.lost_rows}. Before you add"
+            " --accept-lost-rows, see: receiver quarantine list"
         )
 
 
@@ -186,6 +186,7 @@ async def _replay(settings: ConsumeSettings, request: _Request) -> ReplayCounts:
         binding = await _check_database(client, lane, settings, subscription, dry_run=request.dry_run)
         fence = Fence(settings.scope, has_handler=settings.handler is not None)
         admission = Admission(settings, fence.require, fence.check_server)
+        admission.accepts_lost_rows = request.accepts_lost_rows
         await admission.prepare(lane, subscription, binding)
         if not request.dry_run:
             await _ask_about_dangers(client, lane, settings, admission.earlier_names, request)
@@ -208,7 +209,6 @@ async def _fetch(
 ) -> ReplayCounts:
     async with open_replay(client, settings, admission) as replayer:
         replayer.accepts_other_arguments = request.accepts_other_arguments
-        replayer.accepts_lost_rows = request.accepts_lost_rows
         pages = await _read_first_pages(replayer, request.selections)
         with progress("replaying", sum(page.total or 0 for page in pages.values())) as advance:
             for selection, page in pages.items():

@@ -55,7 +55,10 @@ def quarantine_problem(count: int, uncounted: str | None, *, restored: bool) -> 
         else f" {uncounted}, and the quarantine keeps at most {MAX_EVENTS:,}: there can be more."
     )
     if restored:
-        more += " Discard none before the replay, because a backup also brings back refusals that were settled since."
+        more += (
+            " Discard none before a replay has tried them, because a backup also brings back refusals that were"
+            " settled since."
+        )
     return Problem(
         source="database",
         title="A refused event waits for a person" if count == 1 else f"{count:,} refused events wait for a person",

@@ -11,7 +11,7 @@ loss              finds events that were acknowledged to Orbit, but are not stor
 permanent_loss    finds lost events that Orbit no longer has either
 exemptions        finds the events that need not be stored
 lost_tasks        finds submitted tasks that Orbit has lost, because its own database was restored
-lost_rows         lets an operator accept the tasks whose rows in the outbox are lost
+lost_rows         asks whether a result must wait, because its row in the outbox is lost
 watch             repeats the check for lost events while a receiver runs, and holds new ones back after a loss
 recovery          what that receiver does before each check, and after a loss
 replay            reads events from Orbit again, and stores those that are missing

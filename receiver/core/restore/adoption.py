@@ -50,6 +50,9 @@ class Adoption:
     def note_refused(self, entry: ReplayEntry) -> None:
         self._refused.add(entry.event_id)
 
+    def has_refused(self, entry: ReplayEntry) -> bool:
+        return entry.event_id in self._refused
+
     async def adopt(self, entries: Sequence[ReplayEntry]) -> dict[str, str]:
         """Have these events owed. Return the ids of their deliveries by event."""
         self._first_added = self._first_added or {entry.event_id for entry in entries if entry.delivery_id is UNSET}

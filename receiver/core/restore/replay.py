@@ -25,6 +25,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice, takewhile, zip_longest
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import UNSET
@@ -35,8 +36,8 @@ from orbit.mysql.errors import NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
-from orbit.protocol.http.replay import READ_MAX, ReplaySource
-from orbit.protocol.json.values import parse_time
+from orbit.protocol.http.replay import READ_MAX, ReplayEntry, ReplaySource
+from orbit.protocol.json.values import format_time, parse_time
 from orbit.protocol.receipts import claimed_in
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
@@ -59,14 +60,13 @@ from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.core.restore.adoption import ADOPTED_SOURCES, RETRY_FOR_S, Adoption
 from receiver.core.restore.deliveries import filter_by_state, find_retried
 from receiver.core.restore.exemptions import read_exemptions
-from receiver.core.restore.lost_rows import accept_lost_rows
 from receiver.core.setup.lost_orders import CAUSE_MISSING, FOR_OTHER_ARGUMENTS, ROW_LOST
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
     from datetime import datetime
 
-    from orbit.protocol.http.replay import ReplayEntry, ReplayPage
+    from orbit.protocol.http.replay import ReplayPage
     from orbit.sdk import OrbitClient
     from receiver.core.restore.checks import ReplayCheck
     from receiver.core.settings import ConsumeSettings
@@ -136,7 +136,7 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
             sequential=handler is not None,
         ) as queue,
     ):
-        yield Replay(client, settings, queue, side_lanes, admission.earlier_names, handler=handler)
+        yield Replay(client, settings, queue, side_lanes, admission, handler=handler)
 
 
 class Replay:
@@ -151,7 +151,7 @@ class Replay:
         settings: ConsumeSettings,
         queue: InboxQueue,
         side_lanes: LanePool,
-        earlier_names: Sequence[str],
+        admission: Admission,
         *,
         handler: Handler | None,
     ) -> None:
@@ -162,7 +162,7 @@ class Replay:
         self._subscription_id = settings.subscription_id
         self._queue = queue
         self._side_lanes = side_lanes
-        self._read_exemptions = partial(read_exemptions, side_lanes, settings.scope, earlier_names)
+        self._read_exemptions = partial(read_exemptions, side_lanes, settings.scope, admission.earlier_names)
         self._quarantine = Quarantine(side_lanes, **settings.scope)
         self._read_size = FIRST_READ_SIZE
         self.adoption = Adoption(client, settings.subscription_id)
@@ -172,8 +172,7 @@ class Replay:
         self._outbox = Outbox(side_lanes, settings.credentials.queue_id)
         self.accepts_other_arguments = False
         """Whether the operator wants the results of tasks that Orbit has with other arguments than the outbox."""
-        self.accepts_lost_rows = False
-        """Whether the operator wants those of tasks whose rows in the outbox are lost."""
+        self._accepts_lost_rows = admission.accepts_lost_rows
 
     async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
         list_replay = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
@@ -193,8 +192,6 @@ class Replay:
         """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
         held_before, self.counts.changed_tasks = self.counts.held_tasks, 0
         if not dry_run:
-            if self.accepts_lost_rows:
-                await patiently(partial(accept_lost_rows, self._client, self._side_lanes, self._settings), RETRY_FOR_S)
             await self._prepare_checks()
             # A receiver may store these results as soon as no others are missing, and that would hide their loss.
             await self._check_undelivered(selection, is_their_turn=False)
@@ -227,6 +224,8 @@ class Replay:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
         if not dry_run:
+            if self._accepts_lost_rows:
+                await self._store_held()
             await self._check_undelivered(selection, is_their_turn=True)
             await self._quarantine.erase_failures(with_discarded=True)
         for feature in () if dry_run else features.installed():
@@ -237,10 +236,26 @@ class Replay:
             await self._outbox.accept_other_arguments()  # also the tasks without a replayed result
             self.counts.changed_tasks = 0
             await self._request_retries(FOR_OTHER_ARGUMENTS, CAUSE_MISSING)
-        if self.accepts_lost_rows and not dry_run:
-            await self._request_retries(ROW_LOST, CAUSE_MISSING)
         if held := self.counts.held_tasks - held_before:
             _log.error("replayed tasks wait for a person", count=held, command="receiver status")
+
+    async def _store_held(self) -> None:
+        """Store the results without a row that Orbit still owes, and that the receivers have shown to the operator."""
+        held = [entry for entry in await self._list_held() if not self.adoption.has_refused(entry)]
+        while held:
+            texts = await self._fetch_texts([entry.event_id for entry in held])
+            await self._store_batch(list(zip(held, texts, strict=False)), ReplaySource.SUBSCRIBED)
+            held = held[len(texts) :]
+
+    async def _list_held(self) -> list[ReplayEntry]:
+        entries = await self._quarantine.list_open(2 * MAX_EVENTS)  # the quarantine can exceed MAX_EVENTS a little
+        return [
+            ReplayEntry(
+                event_id=entry.event_id, occurred_at=format_time(entry.first_seen_at), delivery_id=entry.delivery_id
+            )
+            for entry in sorted(entries, key=attrgetter("first_seen_at"))
+            if entry.event_id and entry.detail in {ROW_LOST, CAUSE_MISSING}
+        ]
 
     async def _request_retries(self, *reasons: str) -> None:
         """Have the receivers retry what they have refused for these reasons."""
@@ -280,12 +295,15 @@ class Replay:
             for text in filter(None, texts):
                 with suppress(InvalidJSON, InvalidValue):  # its receiver refuses it
                     events.append(Event.parse(text.encode()))
-            await self._check(events, is_their_turn=is_their_turn)
+            await self._check(events, is_their_turn=is_their_turn, is_for_receivers=True)
             event_ids = event_ids[len(texts) :]
 
-    async def _check(self, events: Sequence[Event], *, is_their_turn: bool = True) -> None:
+    async def _check(
+        self, events: Sequence[Event], *, is_their_turn: bool = True, is_for_receivers: bool = False
+    ) -> None:
+        accepts = self._accepts_lost_rows and not is_for_receivers
         for check in self._checks:
-            self.counts.held_tasks += await check(events, is_their_turn=is_their_turn)
+            self.counts.held_tasks += await check(events, is_their_turn=is_their_turn, accepts_lost_rows=accepts)
             if self.accepts_other_arguments:
                 await self._outbox.accept_other_arguments()
 

@@ -30,8 +30,9 @@ from receiver.core.records import quarantine, state, unhandled
 from receiver.core.records.outbox.key_rows import parse_key_rows, query_key_rows
 from receiver.core.records.rebuilds import HOLD_NOTE, parse_hold
 from receiver.core.records.state import SHARED_OWNER
-from receiver.core.setup import lost_orders, names
+from receiver.core.setup import names, senders
 from receiver.core.setup.binding import HANDLER_NOTE, identify_database
+from receiver.core.setup.lost_orders import find_doubt
 from receiver.core.setup.patches import require_write_guards
 from receiver.core.setup.time_zone import check_time_zone
 
@@ -79,6 +80,8 @@ class Admission:
         self._requested: dict[str | None, bool] = {}
         """Whether the operator has named each of these events."""
         self.earlier_names: Sequence[str] = ()
+        self.accepts_lost_rows = False
+        """Whether the operator of a replay wants the results of tasks whose rows in the outbox are lost."""
 
     @property
     def for_store(self) -> dict[str, Any]:
@@ -173,10 +176,11 @@ class Admission:
 
     def _find_doubts(self, answers: Sequence[Answer], events: Sequence[Event]) -> dict[str, InvalidEvent]:
         of_notes, *of_keys = (answer.rows for answer in answers)
-        values = {name: value for owner, name, value in of_notes if owner == SHARED_OWNER}
-        notes, rows = lost_orders.OutboxNotes.parse(values, self._settings.subscription_id), parse_key_rows(*of_keys)
+        note = next((value for _, name, value in of_notes if name == senders.NOTE), None)
+        own, rows = [self._settings.subscription_id, *senders.subscription_ids_in(note)], parse_key_rows(*of_keys)
+        find = partial(find_doubt, rows=rows, senders=own, accepts_lost_row=self.accepts_lost_rows)
         unnamed = (event for event in events if not self._requested.get(event.event_id))
-        return {event.event_id: doubt for event in unnamed if (doubt := lost_orders.find_doubt(event, rows, notes))}
+        return {event.event_id: doubt for event in unnamed if (doubt := find(event))}
 
     def _retried_without_operator(self, events: Sequence[Event]) -> dict[str, Event]:
         """Return, by their ids, the events whose earlier call may have left rows; see `left_rows`."""
@@ -203,7 +207,7 @@ class Admission:
                 unhandled.SINCE_NOTE,
                 state.TASKS_PRUNED_UNTIL,
                 self._names_note,
-                *lost_orders.NOTES,
+                senders.NOTE,
             ],
         }
         return [(state.OF_OWNERS, parameters)] if self._reads_notes else []

@@ -6,7 +6,6 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -16,9 +15,9 @@ import pymysql
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
-from receiver.core.records import state
+from orbit.sandbox.mysql.server import admin_cursor
+from receiver.core.records.outbox.identity import RowName
 from receiver.core.restore.fence import Fence
-from receiver.core.setup.lost_orders import ACCEPTED_NOTE
 from tests.support.chaos import look
 from tests.support.chaos.world import NODES, RECEIVERS, RESTART_S
 from tests.support.database.dump import dump, events_in, restore
@@ -183,8 +182,17 @@ async def go_back(world: World, planned: Planned) -> None:
         world.taken_back.update(events_in(replaced) - events_in(earlier))
         world.orders_taken_back.update(number for (number,) in set(replaced["placed"]) - set(earlier["placed"]))
         assert later - events_in(await asyncio.to_thread(dump, dsn)), "no acknowledged event is gone"
+        await asyncio.to_thread(_put_back_rows_of_orders, dsn, replaced["receiver_outbox"])
         # The receivers cannot know that all tables went back at once, so a person says that the restore is over.
         await _declare_restore_over(world)
+
+
+def _put_back_rows_of_orders(dsn: DSN, rows: Sequence[tuple]) -> None:
+    """Stand in for the operator who would accept their results. The rows of follow-up tasks stay lost."""
+    with admin_cursor(dsn) as cursor:
+        for *columns, row_id in rows:
+            if not RowName("", row_id).follows_result:
+                cursor.execute("INSERT IGNORE INTO receiver_outbox VALUES %s", ((*columns, row_id),))
 
 
 async def _declare_restore_over(world: World) -> None:
@@ -192,15 +200,6 @@ async def _declare_restore_over(world: World) -> None:
     async with Lane(world.receiver_dsn, PATIENT, name="operator") as lane:
         scope = {"consumer_name": look.NAME, "queue_id": world.queue_id}
         await Fence(scope, has_handler=False).resume(lane)
-    await accept_lost_rows(world.receiver_dsn, world.queue_id)
-
-
-async def accept_lost_rows(dsn: DSN, queue_id: str) -> None:
-    """Do what `replay --accept-lost-rows` does first. No order's number is used twice here."""
-    scope = {"consumer_name": state.SHARED_OWNER, "queue_id": queue_id}
-    async with Lane(dsn, PATIENT, name="operator") as lane:
-        accept = partial(state.move_forward, scope=scope, name=ACCEPTED_NOTE, until=datetime.now(UTC))
-        await lane.run(accept, budget_s=state.CALL_TIMEOUT_S)
 
 
 async def of_platform(cause: Cause, world: World, planned: Planned) -> None:

@@ -23,7 +23,7 @@ from receiver.core.records.outbox.rows import Outbox
 from receiver.core.records.outbox.states import RowState
 from tests.support.chaos import hostages, look, shop, submissions
 from tests.support.chaos.checker import ended_by_itself, violations
-from tests.support.chaos.faults import CATALOGUE, accept_lost_rows
+from tests.support.chaos.faults import CATALOGUE
 from tests.support.chaos.history import Children, History, Snapshot, connections_of
 from tests.support.chaos.locks import Families
 from tests.support.chaos.orders import NOBODY, QUIET
@@ -361,8 +361,6 @@ async def _drain(run: Run, world: World) -> None:
         async with asyncio.timeout(DRAIN_S) as limit:
             while True:
                 look_began = time.monotonic()
-                if world.taken_back:  # a relay that runs through a restore can still send a row that it has read before
-                    await accept_lost_rows(world.receiver_dsn, world.queue_id)
                 await release_held_tasks(world.receiver_dsn, world.queue_id)
                 # In this order: each result in the snapshot has left its next task in the outbox, or in Orbit.
                 now = await _snapshot(world)

@@ -158,8 +158,7 @@ async def test_a_manual_retry_runs_and_a_restore_that_loses_a_message_is_announc
         assert await eventually(lambda: lengths(shop)) == [len(TEXT)]
 
         await receiver.sql("DELETE FROM receiver_bodies")
-        await receiver.sql("DELETE FROM receiver_outbox")
-        await ran.one("replay", "--missing", "--accept-lost-rows", variables=variables)
+        await receiver.sql("UPDATE receiver_outbox SET request = '', request_bytes = 0")  # as `prune` leaves them
         await client.retry_task("lost", lost)
     found = await ends(shop, 7)
     assert (found.count(("celery.large", "FAILED")), found.count(("celery.announce-large", "SUCCEEDED"))) == (1, 3)

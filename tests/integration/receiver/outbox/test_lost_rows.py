@@ -74,37 +74,29 @@ async def shop(application, api, ran):
 
 
 async def test_the_results_of_lost_orders_wait_until_one_command_accepts_them(shop):
-    await shop.submit("first", "second", "running", ended=["first", "second"])
+    await shop.submit("first", "second", ended=["first", "second"])
     await shop.restore()
 
     assert await shop.codes("replay --missing", "quarantine retry --all", "status") == [1, 1, 1]
     assert await shop.handled() == []
 
+    assert await shop.codes("replay --missing --accept-lost-rows", "status") == [0, 0]
+    assert await shop.handled() == ["first", "second"]
+
+
+async def test_a_result_that_nobody_has_seen_is_not_accepted_in_advance(shop):
+    await shop.submit("undelivered", "running")
+    await shop.restore()
+    await shop.end("undelivered")
     assert await shop.codes("replay --missing --accept-lost-rows") == [0]
     await shop.end("running")
     async with shop.receiver():
-        await shop.until_handled("running")
-    assert (await shop.handled(), await shop.codes("status")) == (["first", "second", "running"], [0])
+        for key in ("undelivered", "running"):
+            await shop.until_held(key)
+    assert await shop.handled() == []
 
-
-async def test_a_result_that_arrives_after_the_restore_waits_too(shop):
-    await shop.submit("running")
-    await shop.restore()
-    await shop.end("running")
-    async with shop.receiver():
-        await shop.until_held("running")
-        assert await shop.handled() == []
-
-        await shop.codes("replay --missing --accept-lost-rows")
-        await shop.until_handled("running")
-
-
-@pytest.mark.long
-async def test_an_acceptance_does_not_cover_the_next_restore(shop):
-    assert await shop.codes("replay --missing --accept-lost-rows") == [0]
-    await shop.submit("later", ended=["later"])
-    await shop.restore()
-    assert (await shop.codes("replay --missing"), await shop.handled()) == ([1], [])
+    assert await shop.codes("replay --missing --accept-lost-rows", "status") == [0, 0]
+    assert sorted(await shop.handled()) == ["running", "undelivered"]
 
 
 async def test_a_follow_up_task_comes_back_with_its_result(shop):
@@ -127,7 +119,7 @@ async def test_the_follow_up_task_of_a_discarded_result_is_not_accepted(shop):
 async def test_the_invoice_of_a_new_order_does_not_take_the_task_of_a_lost_one(shop):
     await shop.submit("paid-1", ended=["paid-1"])
     await shop.restore()
-    await shop.codes("dismiss --missing", "replay --missing --accept-lost-rows")
+    await shop.codes("dismiss --missing")
     await shop.application.commit("paid-2")
     async with shop.receiver():
         await shop.application.until(**{"paid-2": "submitted"})

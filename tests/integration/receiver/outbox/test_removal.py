@@ -19,7 +19,9 @@ from tests.support.receiver.fixtures.process import receiver_variables
 
 OLD = "UTC_TIMESTAMP(6) - INTERVAL 100 DAY"
 ROWS = {
-    "outbox": "(%(name)s, '', 'h', REPEAT('x', %(size)s), %(size)s, '', NULL, 'discarded', NULL, NULL, NULL, {0}, {0}, NULL)",
+    "outbox": (
+        "(%(name)s, '', 'h', REPEAT('x', %(size)s), %(size)s, '', NULL, 'discarded', NULL, NULL, NULL, {0}, {0}, NULL)"
+    ),
     "bodies": "(%(name)s, 0, %(name)s, '', REPEAT('x', %(size)s), {0})",
     "revocations": "('id', %(name)s, '', NULL, {0})",
     "control": "(%(name)s, '', '', '', REPEAT('x', %(size)s), {0}, {0})",

@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Final
 
 from receiver.core.records.outbox.replayed import DOUBTFUL_ARGUMENTS
+from receiver.core.setup.lost_orders import ROW_LOST
 from tests.support.chaos.flows.plans import Quirk, step_of
 from tests.support.database.admin import sql
 from tests.support.processes.forked import python
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
 STEP: Final = "IF(handler LIKE 'step.%', labels->>'$.id', IF(handler LIKE 'node.%', operation_key, NULL))"
 """The step of a row of Orbit's tasks, or NULL for a task of the product's own."""
 
+_WITHOUT_ROW: Final = (
+    "SELECT 1 FROM receiver_quarantine WHERE detail = %s AND event_id NOT IN (SELECT event_id FROM receiver_inbox)"
+)
 _EVIDENCE: Final = ("--evidence", "looked at it")
 _COMMANDS: Final = {
     "retried": ("retry",),
@@ -57,6 +61,10 @@ class Person:
             process = await python("cmd/orbit", "task", *_COMMANDS[decision], *ids, env=variables)
             await process.communicate()
             self.done[decision] += len(ids) * (process.returncode == 0)
+        # Steps only pass their names along, so the results of those whose rows a restore has lost are all accepted.
+        if world.separate and await sql(world.receiver_dsn, _WITHOUT_ROW, ROW_LOST):
+            await ran.one("replay", "--missing", "--accept-lost-rows", variables=world.variables)
+            return True
         # A replay sets aside the tasks that Orbit does not know. No step's key depends on an order, so none has run.
         # It also holds reruns whose arguments are in doubt, which `--all` skips. Steps only pass their names along.
         refused = await sql(
