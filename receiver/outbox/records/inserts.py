@@ -70,6 +70,8 @@ def _build_upsert(is_same_task: str) -> str:
     return (
         "AS new ON DUPLICATE KEY UPDATE request_sha256 ="
         f" IF({_IS_FREE}, new.request_sha256, IF({is_same_task}, receiver_outbox.request_sha256, NULL)), "
+        # A pruned row stays that of its task. A discarded one may name a task that it was not meant to have.
+        f"task_id = IF(receiver_outbox.state = '{RowState.DISCARDED}', NULL, receiver_outbox.task_id), "
         + "".join(f"{name} = IF({_IS_FREE}, new.{name}, receiver_outbox.{name}), " for name in replaced)
         + f"request_bytes = IF({_IS_FREE} OR receiver_outbox.request = new.request,"
         " new.request_bytes, receiver_outbox.request_bytes)"
