@@ -6,7 +6,7 @@ because the function writes its rows before there is a result.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from orbit.protocol.receipts import RERUN_LABEL
 from orbit.sdk.runner.review import NeedsReview
@@ -14,18 +14,13 @@ from receiver.app.once import LOST_SUCCESS
 from receiver.core.inbox.outcome import Premature
 from receiver.core.records.outbox.key_rows import ANY_CHANGED_TEXT, ROWS_TEXT, parse_key_rows
 from receiver.core.records.outbox.states import is_derived
-from receiver.core.records.state import SHARED_OWNER
+from receiver.core.records.state import READ_SHARED_TEXT
 from receiver.core.setup import senders
 from receiver.core.setup.lost_orders import find_doubt
 
 if TYPE_CHECKING:
     from receiver.exactly_once.transaction import TaskTransaction
     from receiver.receipts.runs import Run
-
-_READ_SENDERS: Final = (
-    "SELECT value FROM receiver_state"  # noqa: S608 - only constants are formatted
-    f" WHERE consumer_name = '{SHARED_OWNER}' AND queue_id = %(queue_id)s AND name = '{senders.NOTE}'"
-)
 
 
 class StaleArguments(NeedsReview):
@@ -44,7 +39,9 @@ def stop_if_stale(tx: TaskTransaction, run: Run) -> None:
     values = {"key": context.key, "queue_id": run.attempt.queue_id}
     rows = tx.connection.exec_driver_sql(ROWS_TEXT, values).all()
     changed = [] if rows else tx.connection.exec_driver_sql(ANY_CHANGED_TEXT, values).all()
-    own = senders.subscription_ids_in(tx.connection.exec_driver_sql(_READ_SENDERS, values).scalar())
+    own = senders.subscription_ids_in(
+        tx.connection.exec_driver_sql(READ_SHARED_TEXT, values | {"name": senders.NOTE}).scalar()
+    )
     doubt = find_doubt(context, parse_key_rows(rows, changed), own)
     if doubt is not None and not isinstance(doubt, Premature):
         raise run.attempt.record_stop(StaleArguments)

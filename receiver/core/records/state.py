@@ -81,6 +81,11 @@ OF_OWNERS: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"
     " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"
 )
+READ_SHARED_TEXT: Final = (
+    f"SELECT value FROM receiver_state WHERE consumer_name = '{SHARED_OWNER}' AND queue_id = %(queue_id)s"
+    " AND name = %(name)s"
+)
+"""For a task's own connection."""
 OF_OTHER_RECEIVERS: Final = sql(
     f"SELECT consumer_name, value FROM receiver_state WHERE consumer_name > '{SHARED_OWNER}' AND queue_id = $queue_id"
     " AND name = $name AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
