@@ -6,7 +6,7 @@ from tests.compat.databases import query
 from tests.compat.releases import OLDEST, TODAY
 
 TWO_TABLES = ("receiver_inbox", "receiver_task_views")
-_STATEMENT = re.compile(r"^CREATE INDEX .*?;$", re.MULTILINE | re.DOTALL)
+_STATEMENT = re.compile(r"^(?:CREATE INDEX|ALTER TABLE) .*?;$", re.MULTILINE | re.DOTALL)
 
 
 class Accounts:

@@ -185,7 +185,8 @@ def test_the_upgrade_reaches_todays_format_of_the_receiver(site):
 def test_migrate_leaves_every_index_of_a_new_installation(release, site, new_indexes):
     """The manual's account cannot add an index, so an administrator has run the statements that `migrate` printed."""
     assert indexes(site.inbox) == new_indexes
-    assert bool(site.followed) == (release.root.name not in since(FIRST_WITH_APP))
+    has_added_index = any(statement.startswith("CREATE INDEX") for statement in site.followed)
+    assert has_added_index == (release.root.name not in since(FIRST_WITH_APP))
 
 
 def test_each_task_has_the_key_of_its_submission(site):
