@@ -118,7 +118,6 @@ tasks: Final = Table(
     trace_column("trace_context"),
     Column("operation_key", String(128), nullable=True),  # a manual retry has that of its first task
     Column("labels", MEDIUMTEXT, nullable=True),  # canonical JSON
-    Column("outbox_row", String(128), nullable=True),
     # The current state. Only the ledger writes these columns.
     Column("state", String(16, collation="ascii_bin"), nullable=False),
     Column("version", BIGINT(unsigned=True), nullable=False),
@@ -147,6 +146,8 @@ tasks: Final = Table(
         "IF(state = 'WAITING' AND concurrency_key IS NOT NULL,"
         " CONCAT(IF(available_at > updated_at, TO_SECONDS(available_at), 0), ' ', concurrency_key), '~')",
     ),
+    # This is part of the request, but MySQL 8.0.28 can only add the last column without copying the table.
+    Column("outbox_row", String(128), nullable=True),
     Index("ix_tasks_turn", "queue_id", "handler", "handler_version", "payload_version", "key_turn"),
     # For lists of tasks by state, the longest in the state first.
     Index("ix_tasks_listed", "queue_id", "application_id", "state", "updated_at"),
