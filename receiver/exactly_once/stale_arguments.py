@@ -16,9 +16,10 @@ from receiver.core.records.outbox.key_rows import ANY_CHANGED_TEXT, ROWS_TEXT, p
 from receiver.core.records.outbox.states import is_derived
 from receiver.core.records.state import READ_SHARED_TEXT
 from receiver.core.setup import senders
-from receiver.core.setup.lost_orders import find_doubt
+from receiver.core.setup.lost_orders import CAUSE_MISSING, find_doubt
 
 if TYPE_CHECKING:
+    from orbit.sdk.runner.outcome import Crashed, Failed
     from receiver.exactly_once.transaction import TaskTransaction
     from receiver.receipts.runs import Run
 
@@ -27,6 +28,13 @@ class StaleArguments(NeedsReview):
     """`receiver.core.observe.causes` explains it by this name."""
 
     place = "its start, after a replay,"
+
+
+class RowNotBack(StaleArguments):
+    """The task's row comes back with an earlier result, which may be on its way. So all attempts are used first."""
+
+    def outcome(self, *, effect_uncertain: bool) -> Crashed | Failed:
+        return super().outcome(effect_uncertain=False)
 
 
 def stop_if_stale(tx: TaskTransaction, run: Run) -> None:
@@ -44,4 +52,4 @@ def stop_if_stale(tx: TaskTransaction, run: Run) -> None:
     )
     doubt = find_doubt(context, parse_key_rows(rows, changed), own)
     if doubt is not None and not isinstance(doubt, Premature):
-        raise run.attempt.record_stop(StaleArguments)
+        raise run.attempt.record_stop(RowNotBack if str(doubt) == CAUSE_MISSING else StaleArguments)

@@ -37,6 +37,10 @@ _MEANINGS: Final = {
         " arguments may name another row. It has not run. If they are still right, retry it. Otherwise, resolve it, and"
         " send a new task."
     ),
+    "RowNotBack": (
+        "A restore has lost the result that has submitted it, so its arguments may name another row. It has not run."
+        " Replay that result, and then retry the task."
+    ),
     "RowsNotRolledBack": (
         "It has written a table without rollback, such as MyISAM's, and only those rows have stayed. Undo them, convert"
         " the table to InnoDB, and retry the task."

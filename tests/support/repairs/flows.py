@@ -18,6 +18,7 @@ from orbit.runtime.shutdown import Shutdown
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
 from receiver.app.worker import running_worker
 from receiver.core.settings import load_consume_settings
+from receiver.core.setup.lost_orders import ROW_LOST
 from tests.support.database.in_memory import cache_in_memory
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver.apps import chord_and_join_jobs as orders
@@ -30,9 +31,10 @@ _MISSES_MEMBERS = (
     "state = 'WAITING' AND task_id IN (SELECT task_id FROM attempts WHERE error_code = 'CHORD_INCOMPLETE')"
 )
 """Only the attempts have the code, until the task has ended."""
+_NOT_RETRIED = "task_id NOT IN (SELECT retry_of FROM tasks WHERE retry_of IS NOT NULL)"
 _BUSY_IN_ORBIT = (
     "SELECT 1 FROM tasks WHERE state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED') AND handler <> 'test'"
-    f" AND NOT ({_MISSES_MEMBERS} AND payload REGEXP %s)"
+    f" AND {_NOT_RETRIED} AND NOT ({_MISSES_MEMBERS} AND payload REGEXP %s)"
 )
 """The task of a lost chord waits in vain."""
 _HAS_AFTER = "state = 'blocked' AND due_at < UTC_TIMESTAMP(6) + INTERVAL 1 DAY"
@@ -44,6 +46,10 @@ _BUSY_IN_OUTBOX = (
     " WHERE j.operation_key = receiver_outbox.operation_key AND o.state = 'refused'))"
 )
 """A task with `after` is on its way unless a member of it waits for a person."""
+_IN_REVIEW = f"state = 'NEEDS_REVIEW' AND {_NOT_RETRIED}"
+_HELD_WITHOUT_ROW = (
+    "SELECT 1 FROM receiver_quarantine WHERE detail = %s AND event_id NOT IN (SELECT event_id FROM receiver_inbox)"
+)
 
 
 class Plan(NamedTuple):
@@ -104,8 +110,17 @@ class Flows:
         for row in self.sql(f"SELECT operation_key, queue_id FROM receiver_outbox WHERE {_HAS_AFTER}"):
             self.sql("UPDATE receiver_outbox SET due_at = created_at WHERE operation_key = %s AND queue_id = %s", *row)
 
+    def _accept_lost_rows(self):
+        """Do as the manual says for tasks that were still open when the restore lost their rows. No step has an id."""
+        for task_id, key in self.scene.orbit.sql(f"SELECT task_id, operation_key FROM tasks WHERE {_IN_REVIEW}"):
+            if not self.sql("SELECT 1 FROM receiver_outbox WHERE operation_key = %s", key):
+                self.scene.client.retry_task(f"retry-{task_id}", task_id)
+        if self.sql(_HELD_WITHOUT_ROW, ROW_LOST):
+            self.replay()
+
     def _is_quiet(self):
         self._hurry()
+        self._accept_lost_rows()
         stored = self.sql("SELECT COUNT(*) FROM receiver_inbox")
         is_busy = (
             self.sql(_BUSY_IN_OUTBOX)

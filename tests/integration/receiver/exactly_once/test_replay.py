@@ -90,3 +90,26 @@ async def test_the_task_of_a_lost_order_stops_before_it_writes(invoices):
             lambda: invoices.in_orbit("SELECT 1 FROM tasks WHERE queue_id = %s AND state = 'NEEDS_REVIEW'")
         )
     assert await invoices.shop.notes() == []
+
+
+@pytest.mark.long
+async def test_a_follow_up_task_waits_for_its_row_without_a_review(invoices):
+    client, of_task = invoices.client, "FROM tasks WHERE queue_id = %s AND handler = 'create_only'"
+    await invoices.work()  # which subscribes
+    await client.pause_queue(client.credentials.queue_id)
+    async with Receiver(create_an_invoice, variables=invoices.variables | {"RECEIVER_HANDLER": ""}):
+        await client.cancel_task((await client.submit("order", 0, key="order")).task_id)
+        await eventually(lambda: invoices.shop.sql("SELECT 1 FROM receiver_outbox WHERE state = 'submitted'"))
+    backup = await invoices.backup()
+    await invoices.shop.sql("DELETE FROM receiver_outbox")
+
+    await client.resume_queue(client.credentials.queue_id)
+    async with invoices.working():
+        await eventually(lambda: invoices.in_orbit(f"SELECT 1 {of_task} AND state = 'WAITING' AND attempt_count >= 2"))
+        assert await invoices.shop.notes() == []
+        await to_thread(restore, invoices.dsn, {"receiver_outbox": backup["receiver_outbox"]})
+    assert await invoices.shop.notes() == [("ours", "booked")]
+
+
+async def create_an_invoice(transaction, event):
+    await transaction.execute(invoice_jobs.create_only.statement("ours"))
